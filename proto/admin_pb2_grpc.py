@@ -479,6 +479,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsReply.FromString,
                 )
+        self.EraseDeleted = channel.unary_unary(
+                '/tallymq.v1.Admin/EraseDeleted',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.EraseDeletedRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.EraseDeletedReply.FromString,
+                )
         self.GetOperation = channel.unary_unary(
                 '/tallymq.v1.Admin/GetOperation',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.GetOperationRequest.SerializeToString,
@@ -1149,6 +1154,13 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def EraseDeleted(self, request, context):
+        """Erases deleted messages from the files of all nodes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetOperation(self, request, context):
         """Returns one node operation.
         """
@@ -1629,6 +1641,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.CloseConnections,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.CloseConnectionsReply.SerializeToString,
+            ),
+            'EraseDeleted': grpc.unary_unary_rpc_method_handler(
+                    servicer.EraseDeleted,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.EraseDeletedRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.EraseDeletedReply.SerializeToString,
             ),
             'GetOperation': grpc.unary_unary_rpc_method_handler(
                     servicer.GetOperation,
@@ -3202,6 +3219,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/CloseConnections',
             tallymq_dot_proto_dot_admin__pb2.CloseConnectionsRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.CloseConnectionsReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def EraseDeleted(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/EraseDeleted',
+            tallymq_dot_proto_dot_admin__pb2.EraseDeletedRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.EraseDeletedReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -228,6 +228,8 @@ class AdminStub:
     """Lists the connections of clients."""
     CloseConnections: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.CloseConnectionsReply]
     """Closes connections of clients."""
+    EraseDeleted: _grpc.UnaryUnaryMultiCallable[_admin_pb2.EraseDeletedRequest, _admin_pb2.EraseDeletedReply]
+    """Erases deleted messages from the files of all nodes."""
     GetOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetOperationRequest, _admin_pb2.GetOperationReply]
     """Returns one node operation."""
     CancelOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CancelOperationRequest, _admin_pb2.CancelOperationReply]
@@ -437,6 +439,8 @@ class AdminAsyncStub(AdminStub):
     """Lists the connections of clients."""
     CloseConnections: _aio.UnaryUnaryMultiCallable[_admin_pb2.CloseConnectionsRequest, _admin_pb2.CloseConnectionsReply]  # type: ignore[assignment]
     """Closes connections of clients."""
+    EraseDeleted: _aio.UnaryUnaryMultiCallable[_admin_pb2.EraseDeletedRequest, _admin_pb2.EraseDeletedReply]  # type: ignore[assignment]
+    """Erases deleted messages from the files of all nodes."""
     GetOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetOperationRequest, _admin_pb2.GetOperationReply]  # type: ignore[assignment]
     """Returns one node operation."""
     CancelOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.CancelOperationRequest, _admin_pb2.CancelOperationReply]  # type: ignore[assignment]
@@ -1183,6 +1187,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CloseConnectionsReply, _abc.Awaitable[_admin_pb2.CloseConnectionsReply]]:
         """Closes connections of clients."""
+
+    @_abc_1.abstractmethod
+    def EraseDeleted(
+        self,
+        request: _admin_pb2.EraseDeletedRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.EraseDeletedReply, _abc.Awaitable[_admin_pb2.EraseDeletedReply]]:
+        """Erases deleted messages from the files of all nodes."""
 
     @_abc_1.abstractmethod
     def GetOperation(

@@ -7233,6 +7233,200 @@ func (x *CloseConnectionsReply) GetMissingServers() []string {
 	return nil
 }
 
+// Has every node remove the bodies of the messages deleted so far from its files, in the background.
+type EraseDeletedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Reports the progress of this erasure, and begins it on the nodes that do not know it; empty = begin a new one.
+	// [text, 0 to 64 bytes]
+	ErasureId     string `protobuf:"bytes,1,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseDeletedRequest) Reset() {
+	*x = EraseDeletedRequest{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseDeletedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseDeletedRequest) ProtoMessage() {}
+
+func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseDeletedRequest.ProtoReflect.Descriptor instead.
+func (*EraseDeletedRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *EraseDeletedRequest) GetErasureId() string {
+	if x != nil {
+		return x.ErasureId
+	}
+	return ""
+}
+
+// The progress of an erasure.
+type EraseDeletedReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names the erasure in later calls. [text, 1 to 64 bytes]
+	ErasureId string `protobuf:"bytes,1,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
+	// Whether all nodes are done.
+	Done bool `protobuf:"varint,2,opt,name=done,proto3" json:"done,omitempty"`
+	// All nodes, by name. [1 to 1,000 elements]
+	Nodes         []*NodeErasure `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseDeletedReply) Reset() {
+	*x = EraseDeletedReply{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseDeletedReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseDeletedReply) ProtoMessage() {}
+
+func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseDeletedReply.ProtoReflect.Descriptor instead.
+func (*EraseDeletedReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *EraseDeletedReply) GetErasureId() string {
+	if x != nil {
+		return x.ErasureId
+	}
+	return ""
+}
+
+func (x *EraseDeletedReply) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *EraseDeletedReply) GetNodes() []*NodeErasure {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// One node's part of an erasure.
+type NodeErasure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node. [name]
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Whether it has rewritten its files, and deleted the old ones.
+	Done bool `protobuf:"varint,2,opt,name=done,proto3" json:"done,omitempty"`
+	// The size of the log files that it has yet to rewrite. [bytes, 0 to 2^63 - 1]
+	RemainingBytes uint64 `protobuf:"varint,3,opt,name=remaining_bytes,json=remainingBytes,proto3" json:"remaining_bytes,omitempty"`
+	// What holds it up; empty = nothing. [text, 0 to 512 bytes]
+	WaitsFor string `protobuf:"bytes,4,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// Once it is done: the deleted messages that remain, because they were published in one batch with messages that are
+	// still stored. [messages, 0 to 2^63 - 1]
+	UnerasedMessages uint64 `protobuf:"varint,5,opt,name=unerased_messages,json=unerasedMessages,proto3" json:"unerased_messages,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *NodeErasure) Reset() {
+	*x = NodeErasure{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeErasure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeErasure) ProtoMessage() {}
+
+func (x *NodeErasure) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
+func (*NodeErasure) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *NodeErasure) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeErasure) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *NodeErasure) GetRemainingBytes() uint64 {
+	if x != nil {
+		return x.RemainingBytes
+	}
+	return 0
+}
+
+func (x *NodeErasure) GetWaitsFor() string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return ""
+}
+
+func (x *NodeErasure) GetUnerasedMessages() uint64 {
+	if x != nil {
+		return x.UnerasedMessages
+	}
+	return 0
+}
+
 // Lists the audit log, newest first. A tenant's administrator gets only the records of that tenant. In a filter,
 // `PREFIX*` matches every text with that prefix.
 type ListAuditRecordsRequest struct {
@@ -7259,7 +7453,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7271,7 +7465,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7284,7 +7478,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -7356,7 +7550,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7368,7 +7562,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7381,7 +7575,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -7433,7 +7627,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7445,7 +7639,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7458,7 +7652,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -7564,7 +7758,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7576,7 +7770,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7589,7 +7783,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -7614,7 +7808,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7626,7 +7820,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7639,7 +7833,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -7695,7 +7889,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7707,7 +7901,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7720,7 +7914,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -7825,7 +8019,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7837,7 +8031,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7850,7 +8044,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -7932,7 +8126,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7944,7 +8138,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7957,7 +8151,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -8028,7 +8222,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8040,7 +8234,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8053,7 +8247,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -8102,7 +8296,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8114,7 +8308,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8127,7 +8321,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -8150,7 +8344,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8162,7 +8356,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8175,7 +8369,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -8203,7 +8397,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8215,7 +8409,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8228,7 +8422,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -8249,7 +8443,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8261,7 +8455,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8274,7 +8468,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -8301,7 +8495,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8313,7 +8507,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8326,7 +8520,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -8368,7 +8562,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8380,7 +8574,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8393,7 +8587,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -8426,7 +8620,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8438,7 +8632,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8451,7 +8645,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Mirror) GetName() string {
@@ -8524,7 +8718,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8536,7 +8730,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8549,7 +8743,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -8619,7 +8813,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8631,7 +8825,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8644,7 +8838,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -8714,7 +8908,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8726,7 +8920,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8739,7 +8933,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -8760,7 +8954,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8772,7 +8966,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8785,7 +8979,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -8804,7 +8998,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8816,7 +9010,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8829,7 +9023,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 // The mirrors.
@@ -8843,7 +9037,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8855,7 +9049,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8868,7 +9062,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -8889,7 +9083,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8901,7 +9095,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8914,7 +9108,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -8933,7 +9127,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8945,7 +9139,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8958,7 +9152,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -8974,7 +9168,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8986,7 +9180,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8999,7 +9193,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -9037,7 +9231,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9049,7 +9243,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9062,7 +9256,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -9126,7 +9320,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9138,7 +9332,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9151,7 +9345,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -9210,7 +9404,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9222,7 +9416,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9235,7 +9429,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -9297,7 +9491,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9309,7 +9503,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9322,7 +9516,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -9370,7 +9564,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9382,7 +9576,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9395,7 +9589,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -9441,7 +9635,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9453,7 +9647,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9466,7 +9660,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -9507,7 +9701,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9519,7 +9713,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9532,7 +9726,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -9586,7 +9780,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9598,7 +9792,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9611,7 +9805,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -9702,7 +9896,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9714,7 +9908,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9727,7 +9921,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Webhook) GetName() string {
@@ -9864,7 +10058,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9876,7 +10070,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9889,7 +10083,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -9985,7 +10179,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10191,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10204,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -10075,7 +10269,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10087,7 +10281,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10100,7 +10294,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -10128,7 +10322,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10140,7 +10334,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10153,7 +10347,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -10176,7 +10370,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10188,7 +10382,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10201,7 +10395,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -10227,7 +10421,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10239,7 +10433,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10252,7 +10446,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -10264,7 +10458,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10276,7 +10470,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10289,7 +10483,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 // The webhooks.
@@ -10303,7 +10497,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10315,7 +10509,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10328,7 +10522,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -10363,7 +10557,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10375,7 +10569,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10388,7 +10582,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -10455,7 +10649,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10467,7 +10661,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10480,7 +10674,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Account) GetName() string {
@@ -10517,7 +10711,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10529,7 +10723,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10542,7 +10736,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10570,7 +10764,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10582,7 +10776,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10595,7 +10789,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -10618,7 +10812,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10630,7 +10824,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10643,7 +10837,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -10671,7 +10865,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10683,7 +10877,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10696,7 +10890,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -10717,7 +10911,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10729,7 +10923,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10742,7 +10936,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -10761,7 +10955,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10773,7 +10967,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10786,7 +10980,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 // Lists the tenants that the caller may see.
@@ -10798,7 +10992,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10810,7 +11004,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10823,7 +11017,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 // The tenants.
@@ -10837,7 +11031,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10849,7 +11043,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10862,7 +11056,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -10883,7 +11077,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10895,7 +11089,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10908,7 +11102,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -10933,7 +11127,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10945,7 +11139,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10958,7 +11152,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -10995,7 +11189,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11007,7 +11201,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11020,7 +11214,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -11048,7 +11242,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11060,7 +11254,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11073,7 +11267,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -11094,7 +11288,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11106,7 +11300,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11119,7 +11313,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -11140,7 +11334,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11152,7 +11346,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11165,7 +11359,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -11184,7 +11378,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11196,7 +11390,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11209,7 +11403,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 // The cluster as the responding node sees it.
@@ -11231,7 +11425,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11243,7 +11437,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11256,7 +11450,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -11317,7 +11511,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11329,7 +11523,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11342,7 +11536,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -11419,7 +11613,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11431,7 +11625,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11444,7 +11638,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -11512,7 +11706,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11524,7 +11718,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11537,7 +11731,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -11555,7 +11749,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11567,7 +11761,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11580,7 +11774,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -11618,7 +11812,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11630,7 +11824,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11643,7 +11837,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -11675,7 +11869,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11687,7 +11881,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11700,7 +11894,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -11788,13 +11982,15 @@ type NodeReport struct {
 	// Only from the leader of shard 0: the groups in which different handlers consume one topic, longest first.
 	// [0 to 100 elements]
 	HandlerConflicts []*HandlerConflict `protobuf:"bytes,27,rep,name=handler_conflicts,json=handlerConflicts,proto3" json:"handler_conflicts,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Only if its disk is nearly full: the topics that take the most space there, largest first. [0 to 3 elements]
+	LargestTopics []*TopicSpace `protobuf:"bytes,30,rep,name=largest_topics,json=largestTopics,proto3" json:"largest_topics,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11806,7 +12002,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11819,7 +12015,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -12011,6 +12207,113 @@ func (x *NodeReport) GetHandlerConflicts() []*HandlerConflict {
 	return nil
 }
 
+func (x *NodeReport) GetLargestTopics() []*TopicSpace {
+	if x != nil {
+		return x.LargestTopics
+	}
+	return nil
+}
+
+// What a topic stores on one node, and what keeps it there.
+type TopicSpace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topic. [name]
+	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The size of its messages. [bytes, 0 to 2^63 - 1]
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Its retention; 0 = no time limit. [ms, 0 to 2^63 - 1]
+	RetentionMs uint64 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
+	// Messages that are not due yet. [messages, 0 to 2^63 - 1]
+	Delayed uint64 `protobuf:"varint,4,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	// Half messages in doubt. [messages, 0 to 2^63 - 1]
+	InDoubt uint64 `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
+	// The group that holds the most messages; empty = no group holds any. [text, 0 to 512 bytes]
+	SlowestGroup string `protobuf:"bytes,6,opt,name=slowest_group,json=slowestGroup,proto3" json:"slowest_group,omitempty"`
+	// The messages that it holds. [messages, 0 to 2^63 - 1]
+	Unfinished    uint64 `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSpace) Reset() {
+	*x = TopicSpace{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSpace) ProtoMessage() {}
+
+func (x *TopicSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
+func (*TopicSpace) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+}
+
+func (x *TopicSpace) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetRetentionMs() uint64 {
+	if x != nil {
+		return x.RetentionMs
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetDelayed() uint64 {
+	if x != nil {
+		return x.Delayed
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetInDoubt() uint64 {
+	if x != nil {
+		return x.InDoubt
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetSlowestGroup() string {
+	if x != nil {
+		return x.SlowestGroup
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetUnfinished() uint64 {
+	if x != nil {
+		return x.Unfinished
+	}
+	return 0
+}
+
 // The speed of a node's disk. An idle node syncs a block every few seconds to measure it.
 type DiskStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -12026,7 +12329,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12038,7 +12341,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12051,7 +12354,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -12090,7 +12393,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12102,7 +12405,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12115,7 +12418,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -12154,7 +12457,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12166,7 +12469,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12179,7 +12482,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -12216,7 +12519,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12228,7 +12531,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12241,7 +12544,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -12269,7 +12572,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12281,7 +12584,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12294,7 +12597,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -12323,7 +12626,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12335,7 +12638,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12348,7 +12651,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -12429,7 +12732,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12441,7 +12744,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12454,7 +12757,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -12585,7 +12888,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12597,7 +12900,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12610,7 +12913,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -12630,7 +12933,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12642,7 +12945,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12655,7 +12958,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -12701,7 +13004,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12713,7 +13016,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12726,7 +13029,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -12769,7 +13072,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12781,7 +13084,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12794,7 +13097,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -12853,7 +13156,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12865,7 +13168,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12878,7 +13181,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -12947,7 +13250,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12959,7 +13262,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12972,7 +13275,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -13035,7 +13338,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13047,7 +13350,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13060,7 +13363,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -13083,7 +13386,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13095,7 +13398,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13108,7 +13411,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -13138,7 +13441,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13150,7 +13453,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13163,7 +13466,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -13193,7 +13496,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13205,7 +13508,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13218,7 +13521,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -13250,7 +13553,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13262,7 +13565,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13275,7 +13578,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -13312,7 +13615,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13324,7 +13627,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13337,7 +13640,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -13367,7 +13670,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13379,7 +13682,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13392,7 +13695,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -13428,7 +13731,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13440,7 +13743,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13453,7 +13756,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -13502,7 +13805,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13514,7 +13817,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13527,7 +13830,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -13546,7 +13849,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13558,7 +13861,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13571,7 +13874,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 // Asks for a page of a captured shard.
@@ -13597,7 +13900,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13609,7 +13912,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13622,7 +13925,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -13691,7 +13994,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13703,7 +14006,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13716,7 +14019,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -13758,7 +14061,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13770,7 +14073,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13783,7 +14086,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -13802,7 +14105,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13814,7 +14117,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13827,7 +14130,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -13841,7 +14144,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13853,7 +14156,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13866,7 +14169,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -13891,7 +14194,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13903,7 +14206,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13916,7 +14219,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -13971,7 +14274,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13983,7 +14286,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13996,7 +14299,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -14097,7 +14400,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14109,7 +14412,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14122,7 +14425,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -14204,7 +14507,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14216,7 +14519,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14229,7 +14532,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -14347,7 +14650,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14359,7 +14662,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14372,7 +14675,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -14420,7 +14723,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14432,7 +14735,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14445,7 +14748,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -14492,7 +14795,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14504,7 +14807,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14517,7 +14820,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -14554,7 +14857,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14566,7 +14869,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14579,7 +14882,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -14609,7 +14912,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14621,7 +14924,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14634,7 +14937,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -14671,7 +14974,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14683,7 +14986,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14696,7 +14999,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -14750,7 +15053,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14762,7 +15065,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14775,7 +15078,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -14814,7 +15117,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14826,7 +15129,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14839,7 +15142,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -14876,7 +15179,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14888,7 +15191,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14901,7 +15204,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -14932,7 +15235,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14944,7 +15247,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14957,7 +15260,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -14987,7 +15290,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14999,7 +15302,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15012,7 +15315,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -15044,7 +15347,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15056,7 +15359,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15069,7 +15372,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -15108,7 +15411,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15120,7 +15423,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15133,7 +15436,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -15170,7 +15473,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15182,7 +15485,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15195,7 +15498,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -15223,7 +15526,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15235,7 +15538,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15248,7 +15551,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -15269,7 +15572,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15281,7 +15584,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15294,7 +15597,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -15313,7 +15616,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15325,7 +15628,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15338,7 +15641,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 // Lists node operations.
@@ -15354,7 +15657,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15366,7 +15669,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15379,7 +15682,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -15407,7 +15710,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15419,7 +15722,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15432,7 +15735,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -15453,7 +15756,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15465,7 +15768,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15478,7 +15781,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -15499,7 +15802,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15511,7 +15814,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15524,7 +15827,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -15547,7 +15850,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15559,7 +15862,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15572,7 +15875,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -15602,7 +15905,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15614,7 +15917,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15627,7 +15930,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -15654,7 +15957,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15666,7 +15969,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15679,7 +15982,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 // The cluster's CA.
@@ -15693,7 +15996,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15705,7 +16008,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15718,7 +16021,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -15757,7 +16060,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15769,7 +16072,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15782,7 +16085,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -15875,7 +16178,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15887,7 +16190,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15900,7 +16203,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -15979,7 +16282,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15991,7 +16294,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16004,7 +16307,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *Setting) GetName() string {
@@ -16037,7 +16340,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16049,7 +16352,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16062,7 +16365,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *Grant) GetPermission() string {
@@ -16101,7 +16404,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16113,7 +16416,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16126,7 +16429,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -16169,7 +16472,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16181,7 +16484,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16194,7 +16497,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *User) GetName() string {
@@ -16243,7 +16546,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16255,7 +16558,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16268,7 +16571,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -16299,7 +16602,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16311,7 +16614,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16324,7 +16627,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -16383,7 +16686,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16395,7 +16698,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16408,7 +16711,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -16459,7 +16762,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16471,7 +16774,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16484,7 +16787,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -16512,7 +16815,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16524,7 +16827,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16537,7 +16840,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -16556,7 +16859,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16568,7 +16871,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16581,7 +16884,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -16595,7 +16898,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16607,7 +16910,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16620,7 +16923,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -16641,7 +16944,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16653,7 +16956,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16666,7 +16969,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -16689,7 +16992,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16701,7 +17004,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16714,7 +17017,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -16742,7 +17045,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16754,7 +17057,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16767,7 +17070,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -16788,7 +17091,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16800,7 +17103,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16813,7 +17116,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -16834,7 +17137,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16846,7 +17149,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16859,7 +17162,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -16882,7 +17185,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16894,7 +17197,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16907,7 +17210,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -16935,7 +17238,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16947,7 +17250,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16960,7 +17263,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -16983,7 +17286,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16995,7 +17298,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17008,7 +17311,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -17038,7 +17341,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17050,7 +17353,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17063,7 +17366,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -17097,7 +17400,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17109,7 +17412,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17122,7 +17425,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -17162,7 +17465,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17174,7 +17477,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17187,7 +17490,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -17199,7 +17502,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17211,7 +17514,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17224,7 +17527,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 // The mode and the caller.
@@ -17246,7 +17549,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17258,7 +17561,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17271,7 +17574,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -17327,7 +17630,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17339,7 +17642,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17352,7 +17655,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -17396,7 +17699,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17408,7 +17711,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17421,7 +17724,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -17948,7 +18251,21 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\tclient_id\x18\x06 \x01(\tR\bclientId\"V\n" +
 	"\x15CloseConnectionsReply\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12'\n" +
-	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"\xf1\x01\n" +
+	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"4\n" +
+	"\x13EraseDeletedRequest\x12\x1d\n" +
+	"\n" +
+	"erasure_id\x18\x01 \x01(\tR\terasureId\"u\n" +
+	"\x11EraseDeletedReply\x12\x1d\n" +
+	"\n" +
+	"erasure_id\x18\x01 \x01(\tR\terasureId\x12\x12\n" +
+	"\x04done\x18\x02 \x01(\bR\x04done\x12-\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x17.tallymq.v1.NodeErasureR\x05nodes\"\xa8\x01\n" +
+	"\vNodeErasure\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
+	"\x04done\x18\x02 \x01(\bR\x04done\x12'\n" +
+	"\x0fremaining_bytes\x18\x03 \x01(\x04R\x0eremainingBytes\x12\x1b\n" +
+	"\twaits_for\x18\x04 \x01(\tR\bwaitsFor\x12+\n" +
+	"\x11unerased_messages\x18\x05 \x01(\x04R\x10unerasedMessages\"\xf1\x01\n" +
 	"\x17ListAuditRecordsRequest\x12\"\n" +
 	"\rsince_time_ms\x18\x01 \x01(\x03R\vsinceTimeMs\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
@@ -18276,7 +18593,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\x9b\t\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xda\t\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x17\n" +
@@ -18310,8 +18627,21 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x04disk\x18\x18 \x01(\v2\x16.tallymq.v1.DiskStatusR\x04disk\x12E\n" +
 	"\x10stalled_replicas\x18\x19 \x03(\v2\x1a.tallymq.v1.StalledReplicaR\x0fstalledReplicas\x129\n" +
 	"\fblocked_keys\x18\x1a \x03(\v2\x16.tallymq.v1.BlockedKeyR\vblockedKeys\x12H\n" +
-	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflictsB\x0f\n" +
-	"\r_disk_full_ms\"c\n" +
+	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflicts\x12=\n" +
+	"\x0elargest_topics\x18\x1e \x03(\v2\x16.tallymq.v1.TopicSpaceR\rlargestTopicsB\x0f\n" +
+	"\r_disk_full_ms\"\xde\x01\n" +
+	"\n" +
+	"TopicSpace\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
+	"\fretention_ms\x18\x03 \x01(\x04R\vretentionMs\x12\x18\n" +
+	"\adelayed\x18\x04 \x01(\x04R\adelayed\x12\x19\n" +
+	"\bin_doubt\x18\x05 \x01(\x04R\ainDoubt\x12#\n" +
+	"\rslowest_group\x18\x06 \x01(\tR\fslowestGroup\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\a \x01(\x04R\n" +
+	"unfinished\"c\n" +
 	"\n" +
 	"DiskStatus\x12\x17\n" +
 	"\async_ms\x18\x01 \x01(\x04R\x06syncMs\x12&\n" +
@@ -18789,7 +19119,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x15AUTH_MODE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rAUTH_MODE_OFF\x10\x01\x12\x18\n" +
 	"\x14AUTH_MODE_AUDIT_ONLY\x10\x02\x12\x17\n" +
-	"\x13AUTH_MODE_ENFORCING\x10\x032\xca:\n" +
+	"\x13AUTH_MODE_ENFORCING\x10\x032\x9a;\n" +
 	"\x05Admin\x12K\n" +
 	"\vCreateTopic\x12\x1e.tallymq.v1.CreateTopicRequest\x1a\x1c.tallymq.v1.CreateTopicReply\x12K\n" +
 	"\vUpdateTopic\x12\x1e.tallymq.v1.UpdateTopicRequest\x1a\x1c.tallymq.v1.UpdateTopicReply\x12K\n" +
@@ -18894,6 +19224,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x10ListAuditRecords\x12#.tallymq.v1.ListAuditRecordsRequest\x1a!.tallymq.v1.ListAuditRecordsReply\x12W\n" +
 	"\x0fListConnections\x12\".tallymq.v1.ListConnectionsRequest\x1a .tallymq.v1.ListConnectionsReply\x12Z\n" +
 	"\x10CloseConnections\x12#.tallymq.v1.CloseConnectionsRequest\x1a!.tallymq.v1.CloseConnectionsReply\x12N\n" +
+	"\fEraseDeleted\x12\x1f.tallymq.v1.EraseDeletedRequest\x1a\x1d.tallymq.v1.EraseDeletedReply\x12N\n" +
 	"\fGetOperation\x12\x1f.tallymq.v1.GetOperationRequest\x1a\x1d.tallymq.v1.GetOperationReply\x12W\n" +
 	"\x0fCancelOperation\x12\".tallymq.v1.CancelOperationRequest\x1a .tallymq.v1.CancelOperationReply\x12N\n" +
 	"\fGetAuthority\x12\x1f.tallymq.v1.GetAuthorityRequest\x1a\x1d.tallymq.v1.GetAuthorityReply\x126\n" +
@@ -18916,7 +19247,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 231)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 235)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
@@ -19013,162 +19344,166 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*Connection)(nil),                    // 92: tallymq.v1.Connection
 	(*CloseConnectionsRequest)(nil),       // 93: tallymq.v1.CloseConnectionsRequest
 	(*CloseConnectionsReply)(nil),         // 94: tallymq.v1.CloseConnectionsReply
-	(*ListAuditRecordsRequest)(nil),       // 95: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 96: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 97: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 98: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 99: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 100: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 101: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 102: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 103: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 104: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 105: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 106: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 107: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 108: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 109: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 110: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 111: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 112: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 113: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 114: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 115: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 116: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 117: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 118: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 119: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 120: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 121: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 122: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 123: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 124: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 125: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 126: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 127: tallymq.v1.MirrorPage
-	(*Webhook)(nil),                       // 128: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 129: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 130: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 131: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 132: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 133: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 134: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 135: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 136: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 137: tallymq.v1.Quotas
-	(*Account)(nil),                       // 138: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 139: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 140: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 141: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 142: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 143: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 144: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 145: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 146: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 147: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 148: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 149: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 150: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 151: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 152: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 153: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 154: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 155: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 156: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 157: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 158: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 159: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 160: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 161: tallymq.v1.NodeReport
-	(*DiskStatus)(nil),                    // 162: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 163: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 164: tallymq.v1.BlockedKey
-	(*StalledGroup)(nil),                  // 165: tallymq.v1.StalledGroup
-	(*GetHistoryRequest)(nil),             // 166: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 167: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 168: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 169: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 170: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 171: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 172: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 173: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 174: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 175: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 176: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 177: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 178: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 179: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 180: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 181: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 182: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 183: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 184: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 185: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 186: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 187: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 188: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 189: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 190: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 191: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 192: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 193: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 194: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 195: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 196: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 197: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 198: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 199: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 200: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 201: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 202: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 203: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 204: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 205: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 206: tallymq.v1.ResizeClusterReply
-	(*DrainNodeRequest)(nil),              // 207: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 208: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 209: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 210: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 211: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 212: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 213: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 214: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 215: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 216: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 217: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 218: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 219: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 220: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 221: tallymq.v1.Setting
-	(*Grant)(nil),                         // 222: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 223: tallymq.v1.UserKey
-	(*User)(nil),                          // 224: tallymq.v1.User
-	(*UserReply)(nil),                     // 225: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 226: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 227: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 228: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 229: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 230: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 231: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 232: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 233: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 234: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 235: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 236: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 237: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 238: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 239: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 240: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 241: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 242: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 243: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 244: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 245: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 246: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 247: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 248: tallymq.v1.Record
-	(*Delivery)(nil),                      // 249: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 250: tallymq.v1.Handle
+	(*EraseDeletedRequest)(nil),           // 95: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 96: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 97: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 98: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 99: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 100: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 101: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 102: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 103: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 104: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 105: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 106: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 107: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 108: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 109: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 110: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 111: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 112: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 113: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 114: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 115: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 116: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 117: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 118: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 119: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 120: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 121: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 122: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 123: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 124: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 125: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 126: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 127: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 128: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 129: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 130: tallymq.v1.MirrorPage
+	(*Webhook)(nil),                       // 131: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 132: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 133: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 134: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 135: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 136: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 137: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 138: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 139: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 140: tallymq.v1.Quotas
+	(*Account)(nil),                       // 141: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 142: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 143: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 144: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 145: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 146: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 147: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 148: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 149: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 150: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 151: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 152: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 153: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 154: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 155: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 156: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 157: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 158: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 159: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 160: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 161: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 162: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 163: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 164: tallymq.v1.NodeReport
+	(*TopicSpace)(nil),                    // 165: tallymq.v1.TopicSpace
+	(*DiskStatus)(nil),                    // 166: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 167: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 168: tallymq.v1.BlockedKey
+	(*StalledGroup)(nil),                  // 169: tallymq.v1.StalledGroup
+	(*GetHistoryRequest)(nil),             // 170: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 171: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 172: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 173: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 174: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 175: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 176: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 177: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 178: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 179: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 180: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 181: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 182: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 183: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 184: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 185: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 186: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 187: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 188: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 189: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 190: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 191: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 192: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 193: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 194: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 195: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 196: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 197: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 198: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 199: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 200: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 201: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 202: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 203: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 204: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 205: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 206: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 207: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 208: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 209: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 210: tallymq.v1.ResizeClusterReply
+	(*DrainNodeRequest)(nil),              // 211: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 212: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 213: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 214: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 215: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 216: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 217: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 218: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 219: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 220: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 221: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 222: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 223: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 224: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 225: tallymq.v1.Setting
+	(*Grant)(nil),                         // 226: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 227: tallymq.v1.UserKey
+	(*User)(nil),                          // 228: tallymq.v1.User
+	(*UserReply)(nil),                     // 229: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 230: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 231: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 232: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 233: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 234: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 235: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 236: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 237: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 238: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 239: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 240: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 241: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 242: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 243: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 244: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 245: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 246: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 247: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 248: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 249: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 250: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 251: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 252: tallymq.v1.Record
+	(*Delivery)(nil),                      // 253: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 254: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -19191,8 +19526,8 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	33,  // 17: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
 	34,  // 18: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
 	42,  // 19: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	174, // 20: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	247, // 21: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	178, // 20: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	251, // 21: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	30,  // 22: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	33,  // 23: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
 	30,  // 24: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
@@ -19214,298 +19549,302 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	64,  // 40: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
 	6,   // 41: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
 	4,   // 42: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	248, // 43: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	252, // 43: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
 	7,   // 44: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	249, // 45: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	249, // 46: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	100, // 47: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	248, // 48: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	253, // 45: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	253, // 46: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	103, // 47: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	252, // 48: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
 	79,  // 49: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
 	84,  // 50: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
 	89,  // 51: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
 	92,  // 52: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	97,  // 53: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	250, // 54: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	8,   // 55: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	9,   // 56: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	100, // 57: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	100, // 58: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	101, // 59: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	100, // 60: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	111, // 61: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	110, // 62: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	110, // 63: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	121, // 64: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	123, // 65: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	124, // 66: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	121, // 67: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	120, // 68: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	121, // 69: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	125, // 70: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	126, // 71: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	128, // 72: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	128, // 73: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	137, // 74: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	137, // 75: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	137, // 76: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	138, // 77: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	137, // 78: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	138, // 79: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	138, // 80: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	138, // 81: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	138, // 82: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	137, // 83: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	138, // 84: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	138, // 85: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	155, // 86: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	156, // 87: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	10,  // 88: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	155, // 89: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	155, // 90: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	161, // 91: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	177, // 92: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	175, // 93: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	174, // 94: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	173, // 95: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	165, // 96: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	165, // 97: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	162, // 98: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	163, // 99: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	164, // 100: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	247, // 101: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	168, // 102: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	171, // 103: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	172, // 104: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	176, // 105: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	191, // 106: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	182, // 107: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
-	11,  // 108: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	191, // 109: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	156, // 110: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	192, // 111: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	12,  // 112: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	13,  // 113: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	14,  // 114: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	194, // 115: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	193, // 116: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	194, // 117: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	193, // 118: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	194, // 119: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	193, // 120: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	194, // 121: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	194, // 122: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	194, // 123: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	193, // 124: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	193, // 125: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	194, // 126: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	193, // 127: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	155, // 128: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	221, // 129: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	223, // 130: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	222, // 131: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	224, // 132: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	137, // 133: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	137, // 134: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	224, // 135: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	222, // 136: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	222, // 137: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	15,  // 138: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
-	15,  // 139: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	222, // 140: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
-	15,  // 141: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
-	19,  // 142: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	21,  // 143: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
-	23,  // 144: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	25,  // 145: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	27,  // 146: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	36,  // 147: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	38,  // 148: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
-	40,  // 149: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
-	44,  // 150: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	46,  // 151: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	48,  // 152: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	50,  // 153: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	52,  // 154: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	54,  // 155: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	56,  // 156: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	57,  // 157: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	68,  // 158: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	60,  // 159: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	61,  // 160: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	58,  // 161: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	66,  // 162: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	71,  // 163: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	87,  // 164: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	98,  // 165: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	73,  // 166: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	75,  // 167: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	102, // 168: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	104, // 169: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	106, // 170: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	108, // 171: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	77,  // 172: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	80,  // 173: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	82,  // 174: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	85,  // 175: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	112, // 176: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	115, // 177: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	113, // 178: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	117, // 179: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	119, // 180: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	122, // 181: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	129, // 182: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	130, // 183: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	133, // 184: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	131, // 185: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	135, // 186: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	139, // 187: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	141, // 188: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	143, // 189: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	145, // 190: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	147, // 191: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	149, // 192: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	151, // 193: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	233, // 194: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	234, // 195: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	226, // 196: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	237, // 197: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	236, // 198: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	229, // 199: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	231, // 200: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	232, // 201: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	227, // 202: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	228, // 203: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	239, // 204: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	240, // 205: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	241, // 206: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	243, // 207: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	245, // 208: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	153, // 209: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	157, // 210: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	159, // 211: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	166, // 212: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	169, // 213: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	180, // 214: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	183, // 215: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	185, // 216: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	187, // 217: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	178, // 218: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	189, // 219: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	195, // 220: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	197, // 221: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	199, // 222: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	201, // 223: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	203, // 224: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	205, // 225: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	207, // 226: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	209, // 227: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	211, // 228: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	95,  // 229: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	90,  // 230: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	93,  // 231: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	213, // 232: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	215, // 233: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	217, // 234: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	219, // 235: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	20,  // 236: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	22,  // 237: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	24,  // 238: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	26,  // 239: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	28,  // 240: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	37,  // 241: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	39,  // 242: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	41,  // 243: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	45,  // 244: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	47,  // 245: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	49,  // 246: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	51,  // 247: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	53,  // 248: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	55,  // 249: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	69,  // 250: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	69,  // 251: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	69,  // 252: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	62,  // 253: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	62,  // 254: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	59,  // 255: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	67,  // 256: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	72,  // 257: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	88,  // 258: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	99,  // 259: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	74,  // 260: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	76,  // 261: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	103, // 262: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	105, // 263: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	107, // 264: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	109, // 265: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	78,  // 266: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	81,  // 267: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	83,  // 268: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	86,  // 269: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	114, // 270: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	116, // 271: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	114, // 272: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	118, // 273: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	120, // 274: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	127, // 275: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	132, // 276: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	132, // 277: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	134, // 278: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	132, // 279: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	136, // 280: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	140, // 281: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	142, // 282: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	144, // 283: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	146, // 284: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	148, // 285: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	150, // 286: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	152, // 287: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	235, // 288: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	235, // 289: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	225, // 290: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	238, // 291: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	225, // 292: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	230, // 293: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	225, // 294: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	225, // 295: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	225, // 296: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	225, // 297: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	225, // 298: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	225, // 299: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	242, // 300: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	244, // 301: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	246, // 302: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	154, // 303: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	158, // 304: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	160, // 305: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	167, // 306: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	170, // 307: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	181, // 308: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	184, // 309: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	186, // 310: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	188, // 311: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	179, // 312: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	190, // 313: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	196, // 314: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	198, // 315: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	200, // 316: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	202, // 317: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	204, // 318: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	206, // 319: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	208, // 320: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	210, // 321: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	212, // 322: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	96,  // 323: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	91,  // 324: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	94,  // 325: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	214, // 326: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	216, // 327: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	218, // 328: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	220, // 329: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	236, // [236:330] is the sub-list for method output_type
-	142, // [142:236] is the sub-list for method input_type
-	142, // [142:142] is the sub-list for extension type_name
-	142, // [142:142] is the sub-list for extension extendee
-	0,   // [0:142] is the sub-list for field type_name
+	97,  // 53: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	100, // 54: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	254, // 55: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	8,   // 56: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	9,   // 57: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	103, // 58: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	103, // 59: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	104, // 60: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	103, // 61: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	114, // 62: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	113, // 63: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	113, // 64: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	124, // 65: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	126, // 66: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	127, // 67: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	124, // 68: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	123, // 69: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	124, // 70: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	128, // 71: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	129, // 72: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	131, // 73: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	131, // 74: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	140, // 75: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	140, // 76: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	140, // 77: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	141, // 78: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	140, // 79: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	141, // 80: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	141, // 81: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	141, // 82: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	141, // 83: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	140, // 84: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	141, // 85: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	141, // 86: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	158, // 87: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	159, // 88: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	10,  // 89: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	158, // 90: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	158, // 91: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	164, // 92: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	181, // 93: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	179, // 94: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	178, // 95: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	177, // 96: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	169, // 97: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	169, // 98: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	166, // 99: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	167, // 100: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	168, // 101: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	251, // 102: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	165, // 103: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	172, // 104: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	175, // 105: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	176, // 106: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	180, // 107: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	195, // 108: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	186, // 109: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	11,  // 110: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
+	195, // 111: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	159, // 112: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	196, // 113: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	12,  // 114: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	13,  // 115: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	14,  // 116: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	198, // 117: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	197, // 118: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	198, // 119: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	197, // 120: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	198, // 121: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	197, // 122: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	198, // 123: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	198, // 124: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	198, // 125: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	197, // 126: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	197, // 127: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	198, // 128: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	197, // 129: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	158, // 130: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	225, // 131: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	227, // 132: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	226, // 133: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	228, // 134: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	140, // 135: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	140, // 136: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	228, // 137: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	226, // 138: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	226, // 139: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	15,  // 140: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
+	15,  // 141: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
+	226, // 142: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	15,  // 143: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
+	19,  // 144: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	21,  // 145: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
+	23,  // 146: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	25,  // 147: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	27,  // 148: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	36,  // 149: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	38,  // 150: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
+	40,  // 151: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
+	44,  // 152: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	46,  // 153: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	48,  // 154: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	50,  // 155: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	52,  // 156: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	54,  // 157: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	56,  // 158: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	57,  // 159: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	68,  // 160: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	60,  // 161: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	61,  // 162: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	58,  // 163: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	66,  // 164: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	71,  // 165: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	87,  // 166: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	101, // 167: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	73,  // 168: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	75,  // 169: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	105, // 170: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	107, // 171: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	109, // 172: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	111, // 173: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	77,  // 174: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	80,  // 175: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	82,  // 176: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	85,  // 177: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	115, // 178: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	118, // 179: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	116, // 180: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	120, // 181: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	122, // 182: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	125, // 183: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	132, // 184: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	133, // 185: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	136, // 186: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	134, // 187: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	138, // 188: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	142, // 189: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	144, // 190: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	146, // 191: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	148, // 192: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	150, // 193: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	152, // 194: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	154, // 195: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	237, // 196: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	238, // 197: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	230, // 198: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	241, // 199: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	240, // 200: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	233, // 201: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	235, // 202: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	236, // 203: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	231, // 204: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	232, // 205: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	243, // 206: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	244, // 207: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	245, // 208: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	247, // 209: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	249, // 210: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	156, // 211: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	160, // 212: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	162, // 213: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	170, // 214: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	173, // 215: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	184, // 216: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	187, // 217: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	189, // 218: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	191, // 219: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	182, // 220: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	193, // 221: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	199, // 222: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	201, // 223: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	203, // 224: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	205, // 225: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	207, // 226: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	209, // 227: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	211, // 228: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	213, // 229: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	215, // 230: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	98,  // 231: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	90,  // 232: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	93,  // 233: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	95,  // 234: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	217, // 235: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	219, // 236: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	221, // 237: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	223, // 238: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	20,  // 239: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	22,  // 240: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	24,  // 241: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	26,  // 242: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	28,  // 243: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	37,  // 244: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	39,  // 245: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	41,  // 246: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	45,  // 247: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	47,  // 248: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	49,  // 249: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	51,  // 250: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	53,  // 251: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	55,  // 252: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	69,  // 253: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	69,  // 254: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	69,  // 255: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	62,  // 256: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	62,  // 257: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	59,  // 258: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	67,  // 259: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	72,  // 260: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	88,  // 261: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	102, // 262: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	74,  // 263: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	76,  // 264: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	106, // 265: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	108, // 266: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	110, // 267: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	112, // 268: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	78,  // 269: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	81,  // 270: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	83,  // 271: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	86,  // 272: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	117, // 273: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	119, // 274: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	117, // 275: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	121, // 276: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	123, // 277: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	130, // 278: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	135, // 279: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	135, // 280: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	137, // 281: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	135, // 282: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	139, // 283: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	143, // 284: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	145, // 285: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	147, // 286: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	149, // 287: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	151, // 288: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	153, // 289: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	155, // 290: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	239, // 291: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	239, // 292: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	229, // 293: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	242, // 294: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	229, // 295: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	234, // 296: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	229, // 297: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	229, // 298: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	229, // 299: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	229, // 300: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	229, // 301: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	229, // 302: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	246, // 303: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	248, // 304: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	250, // 305: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	157, // 306: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	161, // 307: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	163, // 308: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	171, // 309: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	174, // 310: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	185, // 311: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	188, // 312: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	190, // 313: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	192, // 314: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	183, // 315: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	194, // 316: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	200, // 317: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	202, // 318: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	204, // 319: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	206, // 320: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	208, // 321: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	210, // 322: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	212, // 323: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	214, // 324: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	216, // 325: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	99,  // 326: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	91,  // 327: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	94,  // 328: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	96,  // 329: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	218, // 330: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	220, // 331: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	222, // 332: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	224, // 333: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	239, // [239:334] is the sub-list for method output_type
+	144, // [144:239] is the sub-list for method input_type
+	144, // [144:144] is the sub-list for extension type_name
+	144, // [144:144] is the sub-list for extension extendee
+	0,   // [0:144] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -19518,18 +19857,18 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[17].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[24].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[47].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[79].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[114].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[121].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[145].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[158].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[82].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[117].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[124].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[148].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[162].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      16,
-			NumMessages:   231,
+			NumMessages:   235,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

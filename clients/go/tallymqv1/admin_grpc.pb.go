@@ -111,6 +111,7 @@ const (
 	Admin_ListAuditRecords_FullMethodName       = "/tallymq.v1.Admin/ListAuditRecords"
 	Admin_ListConnections_FullMethodName        = "/tallymq.v1.Admin/ListConnections"
 	Admin_CloseConnections_FullMethodName       = "/tallymq.v1.Admin/CloseConnections"
+	Admin_EraseDeleted_FullMethodName           = "/tallymq.v1.Admin/EraseDeleted"
 	Admin_GetOperation_FullMethodName           = "/tallymq.v1.Admin/GetOperation"
 	Admin_CancelOperation_FullMethodName        = "/tallymq.v1.Admin/CancelOperation"
 	Admin_GetAuthority_FullMethodName           = "/tallymq.v1.Admin/GetAuthority"
@@ -317,6 +318,8 @@ type AdminClient interface {
 	ListConnections(ctx context.Context, in *ListConnectionsRequest, opts ...grpc.CallOption) (*ListConnectionsReply, error)
 	// Closes connections of clients.
 	CloseConnections(ctx context.Context, in *CloseConnectionsRequest, opts ...grpc.CallOption) (*CloseConnectionsReply, error)
+	// Erases deleted messages from the files of all nodes.
+	EraseDeleted(ctx context.Context, in *EraseDeletedRequest, opts ...grpc.CallOption) (*EraseDeletedReply, error)
 	// Returns one node operation.
 	GetOperation(ctx context.Context, in *GetOperationRequest, opts ...grpc.CallOption) (*GetOperationReply, error)
 	// Cancels and undoes a node operation.
@@ -1235,6 +1238,16 @@ func (c *adminClient) CloseConnections(ctx context.Context, in *CloseConnections
 	return out, nil
 }
 
+func (c *adminClient) EraseDeleted(ctx context.Context, in *EraseDeletedRequest, opts ...grpc.CallOption) (*EraseDeletedReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EraseDeletedReply)
+	err := c.cc.Invoke(ctx, Admin_EraseDeleted_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) GetOperation(ctx context.Context, in *GetOperationRequest, opts ...grpc.CallOption) (*GetOperationReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(GetOperationReply)
@@ -1475,6 +1488,8 @@ type AdminServer interface {
 	ListConnections(context.Context, *ListConnectionsRequest) (*ListConnectionsReply, error)
 	// Closes connections of clients.
 	CloseConnections(context.Context, *CloseConnectionsRequest) (*CloseConnectionsReply, error)
+	// Erases deleted messages from the files of all nodes.
+	EraseDeleted(context.Context, *EraseDeletedRequest) (*EraseDeletedReply, error)
 	// Returns one node operation.
 	GetOperation(context.Context, *GetOperationRequest) (*GetOperationReply, error)
 	// Cancels and undoes a node operation.
@@ -1762,6 +1777,9 @@ func (UnimplementedAdminServer) ListConnections(context.Context, *ListConnection
 }
 func (UnimplementedAdminServer) CloseConnections(context.Context, *CloseConnectionsRequest) (*CloseConnectionsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloseConnections not implemented")
+}
+func (UnimplementedAdminServer) EraseDeleted(context.Context, *EraseDeletedRequest) (*EraseDeletedReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method EraseDeleted not implemented")
 }
 func (UnimplementedAdminServer) GetOperation(context.Context, *GetOperationRequest) (*GetOperationReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetOperation not implemented")
@@ -3416,6 +3434,24 @@ func _Admin_CloseConnections_Handler(srv interface{}, ctx context.Context, dec f
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_EraseDeleted_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EraseDeletedRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).EraseDeleted(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_EraseDeleted_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).EraseDeleted(ctx, req.(*EraseDeletedRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_GetOperation_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(GetOperationRequest)
 	if err := dec(in); err != nil {
@@ -3854,6 +3890,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CloseConnections",
 			Handler:    _Admin_CloseConnections_Handler,
+		},
+		{
+			MethodName: "EraseDeleted",
+			Handler:    _Admin_EraseDeleted_Handler,
 		},
 		{
 			MethodName: "GetOperation",
