@@ -14,6 +14,7 @@ in every later format without change, so no data is migrated.
   the same way as format 9.
 - 11: sources of shipments (version 13), which an older version would not remove with their topic.
 - 12: the jumps of a shard's time (version 14), which an older version would count towards retention.
+- 13: gaps between the log's segments, and sparse copies (version 15). An older version would take both for damage.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """
@@ -25,7 +26,13 @@ import struct
 from tallymq.raftlog.errors import DirectoryFormatUnknown, LogDamaged, StoreFailed
 from tallymq.raftlog.storage.keys import applied_range, state_format_key
 from tallymq.raftlog.storage.store import Pair, Store
-from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, MACHINE_VERSION_13, MACHINE_VERSION_14
+from tallymq.txn.model.types import (
+    MACHINE_VERSION_11,
+    MACHINE_VERSION_12,
+    MACHINE_VERSION_13,
+    MACHINE_VERSION_14,
+    MACHINE_VERSION_15,
+)
 
 STATE_FORMAT = 7
 MORE_NODES_FORMAT = 8
@@ -33,7 +40,8 @@ REFUNDS_FORMAT = 9
 ACCOUNTING_FORMAT = 10
 SHIPMENTS_FORMAT = 11
 JUMPS_FORMAT = 12
-STATE_FORMAT_MAX = JUMPS_FORMAT
+SPARSE_LOG_FORMAT = 13
+STATE_FORMAT_MAX = SPARSE_LOG_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
@@ -52,6 +60,8 @@ def format_of(store: Store) -> int:
 
 def format_for(machine_version: int) -> int:
     """Return the format that a store needs once one of its shards has recorded this state machine version."""
+    if machine_version >= MACHINE_VERSION_15:
+        return SPARSE_LOG_FORMAT
     if machine_version >= MACHINE_VERSION_14:
         return JUMPS_FORMAT
     if machine_version >= MACHINE_VERSION_13:

@@ -16,7 +16,7 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.model.commands import Barrier, StepTime
-from tallymq.txn.model.types import MACHINE_VERSION_14
+from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15
 
 INTERVAL_MS = 1_000
 ASK_MS = 10_000
@@ -75,8 +75,9 @@ class ShardTime:
         await asyncio.gather(*map(self._record, cluster.led()))
 
     async def _record(self, shard: Shard) -> None:
-        """Put version 14 in force, and write an entry if the shard has a step to record or has long been idle."""
+        """Put versions 14 and 15 in force, and write an entry if the shard has a step to record or is long idle."""
         try:
+            await enable_version(self._cluster, shard, MACHINE_VERSION_15)
             if not shard.clock.records_steps:
                 await enable_version(self._cluster, shard, MACHINE_VERSION_14)
             elif shard.clock.unrecorded is not None or shard.clock.idle_ms >= IDLE_MS_MAX:

@@ -68,6 +68,8 @@ class RaiseVersion(BaseCommand, frozen=True, tag=31):
 
     version: int
 
+    frees_space = True
+
 
 class StepTime(BaseCommand, frozen=True, tag=240):
     """The shard's time has stepped, ahead or back. This is the first command of the first entry with the new time."""

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 14
+STATE_MACHINE_VERSION = 15
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`versions.machine_version`). What each version added:
 
@@ -27,6 +27,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 12: kept dead letters, the accounting of all stored data, consuming by offsets, and the removal of tombstones.
 - 13: shipments, and `HEADER(name)` and `5L` in stored filters.
 - 14: steps of a shard's time, and redrives that leave overtaken dead letters alone.
+- 15: a log with gaps and sparse copies.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
@@ -43,6 +44,8 @@ MACHINE_VERSION_14 = 14
 
 StepTime must already be available if a clock is wrong at the next start.
 """
+MACHINE_VERSION_15 = 15
+"""Like version 14, this is committed to every shard as soon as all nodes support it. Compaction waits for it."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
