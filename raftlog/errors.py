@@ -55,6 +55,10 @@ class BodyDamaged(RaftLogError):
     """Stored bytes are unreadable or failed their checksum, and are not served."""
 
 
+class BodyRemoved(BodyDamaged):
+    """Compaction left a batch out of its entry's copy, because none of its messages can be delivered any more."""
+
+
 class LogFull(RaftLogError):
     """No space for the open batch. None of it is durable, and `write_group_commit` may be retried. Definite."""
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Protocol
 
 from tallymq.raftlog.storage.keys import (
     INDEX_MAX,
@@ -44,6 +45,25 @@ With mixed body sizes, the estimate may be off by 25%.
 """
 
 
+class State(Protocol):
+    """The applied state of one shard (`replica.Replica`)."""
+
+    @property
+    def generation(self) -> int:
+        """The current state generation."""
+
+    @property
+    def view(self) -> View:
+        """A read view of the state."""
+
+    def flush_writes(self) -> bool:
+        """Write all buffered changes to the store. Returns False while the store is stalled."""
+
+
+class Switched(Exception):
+    """A shard's state generation is being switched, which ends a compaction pass."""
+
+
 @dataclass(frozen=True, slots=True)
 class Page:
     """The locations of entries through `until`, and the indexes whose bodies are needed, with or without a location."""
@@ -70,6 +90,27 @@ def read_page(store: Store, view: View, shard: int, after: int, last: int) -> Pa
         until = needed[-1]
     locations = [(location_index(key), decode_location(value)) for key, value in found]
     return Page(until, tuple(item for item in locations if item[0] <= until), frozenset(needed))
+
+
+def read_pages(store: Store, log: NodeLog, shard: int, state: State) -> Iterator[Page]:
+    """Yield all pages of a shard. Each is read when it is asked for."""
+    after = first_location(store, shard, log.durable(shard).storage_id) - 1
+    while after < INDEX_MAX:
+        page = read_page(store, state.view, shard, after, last_location(store, log, shard, state.generation))
+        yield page
+        after = page.until
+
+
+def settle(log: NodeLog, shard: int, state: State, generation: int) -> Iterator[bool]:
+    """Yield False until a shard's state is all in the store, so that a crash cannot make a dead body live again.
+
+    Raises Switched unless `generation` is current. It is current until the record that replaces it is durable: on a
+    full disk, only compaction may be able to free the space for that record.
+    """
+    while not state.flush_writes():
+        yield False
+    if not generation == state.generation == log.durable(shard).base.generation:
+        raise Switched
 
 
 def about_bytes(store: StoreReader, view: View, shard: int, first: int, last: int) -> Iterator[int]:

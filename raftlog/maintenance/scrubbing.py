@@ -14,8 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.maintenance.entry_locations import first_location, last_location, read_page
-from tallymq.raftlog.maintenance.reclaiming import State
+from tallymq.raftlog.maintenance.entry_locations import State, first_location, last_location, read_page
 from tallymq.raftlog.storage.disk import LOST, Disk, DiskFile
 from tallymq.raftlog.storage.keys import scrub_key
 from tallymq.raftlog.storage.locations import Location

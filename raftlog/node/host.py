@@ -20,6 +20,7 @@ from tallymq.raftlog.maintenance.disk_space import SpacePolicy, SpaceStatus
 from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Membership, node_of
 from tallymq.raftlog.node.disk_watch import DiskWatch
+from tallymq.raftlog.node.eraser import Eraser
 from tallymq.raftlog.node.exports import Exports
 from tallymq.raftlog.node.group_commit import GroupCommitter
 from tallymq.raftlog.node.heartbeats import MergedHeartbeats
@@ -135,6 +136,9 @@ class Host:
         self.scrubbing = Scrubber(
             settings, opened, self._replicas, self._upkeep_worker, self.snapshots, self._is_rebuilding, self.fail
         )
+        self.eraser = Eraser(
+            opened, self._replicas, self.reclaiming, self.snapshots, self._upkeep, self._upkeep_worker, self.fail
+        )
         self.exports = Exports(opened, self._upkeep, self.snapshots.unreadable)
         self._committer = GroupCommitter(
             opened.log,
@@ -176,7 +180,7 @@ class Host:
                 host._end_threads()
             await asyncio.to_thread(close, opened)
             raise
-        loops = host._upkeep, host.reclaiming, host.scrubbing, host._disk_watch
+        loops = host._upkeep, host.reclaiming, host.eraser, host.scrubbing, host._disk_watch
         host._tasks = {each: asyncio.create_task(each.run()) for each in loops}
         host._committer.wake()
         host.snapshots.start()

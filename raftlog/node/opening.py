@@ -41,7 +41,7 @@ class Opened:
 
     directory: DataDirectory
     disk: Disk
-    store: Store
+    store: RocksStore
     log: NodeLog
     ballast: Ballast
     start: Start

@@ -21,10 +21,9 @@ LOG = logging.getLogger(__name__)
 REST_S = 1.0
 """Minimum pause between a flush and the next pass."""
 REST_SHARE = 10
-"""The pause between passes, as a multiple of the last pass's duration, since each pass reads all entry locations.
-
-On a full disk the pause is only `REST_S`.
-"""
+"""The pause between passes, as a multiple of the last pass's duration, since each pass reads all entry locations."""
+URGENT_REST_S_MAX = 5.0
+"""Maximum pause on a full disk, and during an erasure."""
 REST_S_MAX = 3_600.0
 """Maximum pause. A stalled store can stretch a pass to days."""
 RECHECK_DAMAGE_S = 3_600.0
@@ -38,6 +37,10 @@ DUTY = 10
 
 That keeps reclamation under a tenth of the loop's time.
 """
+URGENT_DUTY = 2
+"""The same on a full disk, and during an erasure."""
+SLICE_S = 0.001
+"""Shorter steps run together, because the loop cannot sleep for less."""
 SHORT_DISK_PART = 10
 """Space counts as short below 1/N of the disk, or below twice `free_bytes_min` if that is more.
 
@@ -71,9 +74,8 @@ class Reclaimer:
         self._took_s = 0.0
         self._recheck_due_s = 0.0
         self._base_group_commit = 0
-        self._reclaiming = Reclaiming(log, store, replicas, settings.compaction_share_percent / 100, self._drop_prefix)
+        self.compaction = Reclaiming(log, store, replicas, settings.compaction_share_percent / 100, self._drop_prefix)
         self._short_bytes = max(total_bytes(settings.data_directory) // SHORT_DISK_PART, 2 * settings.free_bytes_min)
-        self._is_full = False
         upkeep.on_flushed = self._flushed.set
 
     def serve(self, retain_after: Callable[[int, bool], int], on_damaged: Callable[[int, int], None]) -> None:
@@ -83,7 +85,12 @@ class Reclaimer:
         while a follower receives a snapshot at the index or, unless space is short, while it receives the entries after
         the snapshot. `on_damaged(shard, index)` reports live data that is unreadable and so pins its segment.
         """
-        self._retain_after, self._reclaiming.on_damaged = retain_after, on_damaged
+        self._retain_after = retain_after
+        self.compaction.copier.on_damaged = on_damaged
+
+    def request(self) -> None:
+        """Run a pass after the usual pause, without waiting for a flush."""
+        self._flushed.set()
 
     @property
     def log_bytes(self) -> int:
@@ -103,12 +110,12 @@ class Reclaimer:
     @property
     def compacted_bytes(self) -> int:
         """Bytes copied by segment compaction since startup."""
-        return self._reclaiming.compacted_bytes
+        return self.compaction.copier.copied_bytes
 
     @property
     def damaged_segment(self) -> int:
-        """The segment that is pinned by damaged live data, or 0."""
-        return self._reclaiming.damaged_segment
+        """The oldest segment that is pinned by damaged live data, or 0."""
+        return min(self.compaction.copier.damaged_segments, default=0)
 
     def note_space(self, free_bytes: int, *, is_full: bool, replicas_wait: bool) -> None:
         """Record the free disk space, and whether it is too little for writes or for new replicas.
@@ -116,16 +123,20 @@ class Reclaimer:
         New replicas wait for the space of removed replicas, which is spread over all segments. Reclaiming that space
         can take days, so the work gets no extra share of the loop's time.
         """
-        self._is_full, is_blocked = is_full, is_full or replicas_wait
-        self._reclaiming.free_bytes = free_bytes
-        was_short, self._reclaiming.is_short = self._reclaiming.is_short, free_bytes < self._short_bytes
-        if self._reclaiming.is_short and not was_short:
+        if is_full and not self.compaction.is_full:
+            # Only the segments before the last flush can be compacted.
+            self._upkeep.request()
+        self.compaction.is_full = is_full
+        is_blocked = is_full or replicas_wait
+        self.compaction.free_bytes = free_bytes
+        was_short, self.compaction.is_short = self.compaction.is_short, free_bytes < self._short_bytes
+        if self.compaction.is_short and not was_short:
             # Less log is now kept for followers. Start a pass soon: an hour's pause could fill the disk.
             self._took_s = 0.0
             self._flushed.set()
-        if is_blocked and not self._reclaiming.is_blocked:
+        if is_full or (is_blocked and not self.compaction.is_blocked):
             self._flushed.set()
-        self._reclaiming.is_blocked = is_blocked
+        self.compaction.is_blocked = is_blocked
 
     async def run(self) -> None:
         """Reclaim space after each flush, until cancelled."""
@@ -149,25 +160,29 @@ class Reclaimer:
 
     def _rest_s(self) -> float:
         """Return the length of the pause before the next pass."""
-        return REST_S if self._is_full else min(max(REST_S, REST_SHARE * self._took_s), REST_S_MAX)
+        rest_s_max = URGENT_REST_S_MAX if self.compaction.is_urgent else REST_S_MAX
+        return min(max(REST_S, REST_SHARE * self._took_s), rest_s_max)
 
     async def _reclaim(self) -> None:
         """Run passes until one makes no progress. Under steady load that may never happen."""
         loop = asyncio.get_running_loop()
         while True:
             self._base_group_commit, released = 0, self._log.flushes.released
-            self._reclaiming.kept_bytes = self._settings.log_kept_bytes if self._has_followers() else 0
+            # On a full disk the deleted flood is in the newest segments. A lagging follower can take a snapshot.
+            keeps_tail = self._has_followers() and not self.compaction.is_full
+            self.compaction.kept_bytes = self._settings.log_kept_bytes if keeps_tail else 0
             begun = loop.time()
             if begun >= self._recheck_due_s:
                 self._recheck_due_s = begun + RECHECK_DAMAGE_S
-                self._reclaiming.retry_damaged()
+                self.compaction.copier.retry_damaged()
             await self._pass()
             self._took_s = loop.time() - begun
             if self._log.flushes.released > released:
                 # Released segments are deleted by the next flush, which could be far off on an idle node.
                 self._upkeep.request()
-            elif not self._base_group_commit:
+            elif not self._base_group_commit and not self.compaction.has_work:
                 break
+            await asyncio.sleep(0)
 
     def _has_followers(self) -> bool:
         """Return whether any shard has another member. A node that started alone may have gained some."""
@@ -177,15 +192,18 @@ class Reclaimer:
         loop, rate = asyncio.get_running_loop(), self._settings.compaction_bytes_per_second
         waits_s = COMMIT_POLL_S
         while True:
-            begun, compacted = loop.time(), self._reclaiming.compacted_bytes
-            more = self._reclaiming.step()
+            begun, compacted = loop.time(), self.compaction.copier.copied_bytes
+            more = self.compaction.step()
+            while more and loop.time() - begun < SLICE_S:
+                more = self.compaction.step()
             if more is None:
                 break
-            if more:
-                pause_s = max(DUTY * (loop.time() - begun), (self._reclaiming.compacted_bytes - compacted) / rate)
-                await asyncio.sleep(pause_s)
+            duty = URGENT_DUTY if self.compaction.is_urgent else DUTY
+            copied_bytes = self.compacted_bytes - compacted
+            if more or copied_bytes:
+                await asyncio.sleep(max(duty * (loop.time() - begun), copied_bytes / rate))
                 waits_s = COMMIT_POLL_S
-            else:
+            if not more:
                 waits_s = await self._wait_for_commit(waits_s)
         waits_s = COMMIT_POLL_S
         while self._log.synced_group_commit < self._base_group_commit:
@@ -201,7 +219,7 @@ class Reclaimer:
     def _drop_prefix(self, shard: int, index: int) -> None:
         # A blocked node keeps as little as a node that is short of space, because the lagging follower may itself be
         # waiting for a replica that needs space.
-        retain_after = self._retain_after(shard, self._reclaiming.is_short or self._reclaiming.is_blocked)
+        retain_after = self._retain_after(shard, self.compaction.is_short or self.compaction.is_blocked)
         index = min(index, retain_after) if retain_after else index
         term = self._log.term_at(shard, index)
         if term is None or index <= self._log.shard_state(shard).base_index:

@@ -17,6 +17,7 @@ from tallymq.raftlog.apply.timestamps import Timestamps
 from tallymq.raftlog.errors import (
     Accepts,
     BodyDamaged,
+    BodyRemoved,
     DiskFull,
     NotLeader,
     OutcomeUnknown,
@@ -379,6 +380,8 @@ class ShardHandle:
         """
         try:
             return self._read(reference)
+        except BodyRemoved:
+            raise
         except BodyDamaged:
             self.on_damaged(reference)
             raise

@@ -17,6 +17,7 @@ from tallymq.raftlog.storage.keys import applied_key, decode_applied, decode_sta
 from tallymq.raftlog.storage.locations import Location, decode_location
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.sparse import SPARSE_START
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.lookup import needed_bodies
 
@@ -65,7 +66,10 @@ class ShardExport:
             with suppress(BodyDamaged):
                 return self._read(index, decode_location(stored))
         # A repair may have given it a new location.
-        return self._read(index, None)
+        body = self._read(index, None)
+        if body.start == SPARSE_START:
+            raise BodyDamaged(f"the repaired entry {index} of shard {self.shard} may lack batches of this state")
+        return body
 
     def _read(self, index: int, location: Location | None) -> Body:
         try:

@@ -4,6 +4,7 @@
 - The replacement covers exactly the damaged bytes and must match the checksum in the state. For requests from Raft or
   the scrub no checksum is known, as the record's own may be damaged. The peer's bytes are then trusted: an entry with
   the same index and term that both nodes have applied is identical, and peers serve only applied entries.
+- A peer's sparse copy is taken as it is. It lacks only batches that committed entries have deleted. Raft cannot use it.
 - A repair is a body copy, synced before the store's location is updated. No vote depends on it.
 - Few repairs run at once, and each peer is asked once until the body is read again. Peers that timed out are asked
   later, and disconnected ones last.
@@ -25,6 +26,7 @@ from tallymq.raftlog.snapshot.settings import NEVER_MS, Parts, Rate, SnapshotSet
 from tallymq.raftlog.storage.keys import location_key
 from tallymq.raftlog.storage.locations import Location, decode_location
 from tallymq.raftlog.wal.bodies import BodyCopy
+from tallymq.raftlog.wal.sparse import SPARSE_START, read_span, reader_of
 from tallymq.txn.model.types import Reference
 from tallymq.txn.queries.lookup import is_body_needed
 
@@ -166,7 +168,7 @@ class Repair:
                     extra={"shard": self._parts.shard},
                 )
                 del self._pending[index]
-                self._parts.place.repair_finished(index, found=True)
+                self._parts.place.repair_finished(index, found=repairing.copies[0].start != SPARSE_START)
 
     @property
     def next_deadline_ms(self) -> int:
@@ -217,13 +219,17 @@ class Repair:
         """Return the offset and bytes that replace the damaged ones, or None if the reply is wrong or too short."""
         reference = repairing.reference
         if reference is not None:
-            begin = reference.start - found.start
-            batch = found.data[begin : begin + reference.length] if begin >= 0 else b""
-            if len(batch) != reference.length or google_crc32c.value(batch) != reference.crc32c:
+            try:
+                batch = read_span(found.start, reader_of(found.data), (reference.start, reference.length))
+            except BodyDamaged:
+                return None
+            if google_crc32c.value(batch) != reference.crc32c:
                 return None
         own = self._location(repairing.index)
         if own is None:
             return found.start, found.data
+        if SPARSE_START in (own.start, found.start):
+            return (found.start, found.data) if own.term == found.entry_term else None
         # Raft may still read the entry from here, so the copy must cover everything that was stored.
         cut = own.start - found.start
         data = found.data[cut : cut + own.length] if cut >= 0 else b""

@@ -14,8 +14,10 @@ from weakref import WeakSet
 from rocksdict import (
     BlockBasedIndexType,
     BlockBasedOptions,
+    BottommostLevelCompaction,
     Cache,
     ChecksumType,
+    CompactOptions,
     DBCompressionType,
     Options,
     Rdict,
@@ -162,6 +164,28 @@ class RocksStore:
         except Exception as error:
             raise _failure("flush", error) from error
 
+    def compact(self, start: bytes, end: bytes) -> None:
+        """Rewrite the files with keys in a range, without their deleted values. Blocks, and releases the GIL.
+
+        The old files remain until the `readers` that were open meanwhile are closed.
+        """
+        options = CompactOptions()
+        options.set_bottommost_level_compaction(BottommostLevelCompaction.force())
+        self.flush()
+        old = self._files_in(start, end)
+        self._open().compact_range(start, end, options)
+        # The call reports no error, and RocksDB skips a compaction for which it has no space.
+        if old & self._files_in(start, end):
+            raise StoreFull("The store could not rewrite its files. Free some space.")
+
+    def _files_in(self, start: bytes, end: bytes) -> set[str]:
+        files = self._open().live_files()
+        return {file["name"] for file in files if file["start_key"] < end and start <= file["end_key"]}
+
+    def readers(self) -> set[StoreReader]:
+        """Return the open snapshots."""
+        return {reader for reader in self._readers if reader.is_open}
+
     def close(self) -> None:
         """Flush and close."""
         for reader in list(self._readers):
@@ -187,6 +211,11 @@ class _RocksReader:
         # Keep this object alive: the iterator's upper bound points into it, and rocksdict 0.3.29 holds no reference. If
         # it were freed, iteration would silently stop at an arbitrary key.
         self._end = end
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the reader still retains its files."""
+        return self._iterator is not None
 
     def get(self, key: bytes) -> bytes | None:
         """Read one key from the snapshot."""

@@ -17,9 +17,12 @@ _CRC_BYTES = 4
 _LOW = 0xFFFF_FFFF
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, weakref_slot=True, eq=False)
 class BodyCopy:
-    """A copy being written to the log. Usable once `group_commit` is synced; `location` is None until written."""
+    """A copy being written to the log. Usable once `group_commit` is synced; `location` is None until written.
+
+    Its segment is not compacted while this object exists, because the owner may still store the location.
+    """
 
     shard: int
     index: int

@@ -8,7 +8,8 @@ is deleted until the flush has completed.
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
 from tallymq.raftlog.errors import DirectoryFormatUnknown
@@ -19,9 +20,12 @@ _VERSION_LOSS = 3
 """Written only if a shard lost durable state, so that an older version cannot start and ignore the loss."""
 _VERSION_DISCARDED = 4
 """Written only if a replica was discarded, because an older version would use the state from before the discard."""
+_VERSION_GAPS = 5
+"""Written only if the log has gaps, which an older version would report as lost segments."""
 _HEAD = struct.Struct("<IQQQIQQI")
 _FIRST = struct.Struct("<Q")
 _STORAGE_ID = struct.Struct("<Q")
+_GAP = struct.Struct("<QQ")
 _SHARD = struct.Struct("<HQQQQIHI")
 
 
@@ -44,7 +48,8 @@ class Checkpoint:
         start: The block boundary at which group commit `start_group_commit` starts or will start.
         start_crc: The crc of the record before `start`.
         synced: The highest position known to be synced.
-        first_segment: All segments from this one on must exist. Older segments are left over from a deletion.
+        first_segment: The oldest segment that must exist.
+        gaps: The ranges of later segments that were released, in order. They all precede `start`.
     """
 
     start: Position
@@ -53,6 +58,20 @@ class Checkpoint:
     synced: Position
     shards: Mapping[int, ShardCheckpoint] = field(default_factory=dict)
     first_segment: int = 1
+    gaps: tuple[range, ...] = ()
+
+    def is_released(self, segment: int) -> bool:
+        """Return whether a segment may be deleted. Any other segment that is missing was lost."""
+        before = bisect_right(self.gaps, segment, key=lambda gap: gap.start)
+        return segment < self.first_segment or (before > 0 and segment in self.gaps[before - 1])
+
+    def earlier_segments(self) -> Iterator[int]:
+        """Yield the segments before `start` that must exist."""
+        first = self.first_segment
+        for gap in self.gaps:
+            yield from range(first, gap.start)
+            first = gap.stop
+        yield from range(first, self.start.segment)
 
     def applied(self, shard: int, generation: int) -> int:
         """Return the shard's applied index, or 0 if the checkpoint describes a different generation."""
@@ -68,6 +87,8 @@ def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
     """Return the value stored under `checkpoint_key`."""
     storage_id = max([shard.storage_id for shard in checkpoint.shards.values()], default=0)
     version = _VERSION_DISCARDED if storage_id >= DISCARDED else _VERSION_LOSS if storage_id else _VERSION
+    if checkpoint.gaps:
+        version = _VERSION_GAPS
     parts = [
         _HEAD.pack(
             version,
@@ -95,17 +116,18 @@ def encode_checkpoint(checkpoint: Checkpoint) -> bytes:
         )
         parts += [voted_for, base.configuration]
     parts.append(_FIRST.pack(checkpoint.first_segment))
-    if storage_id:
+    if version >= _VERSION_LOSS:
         parts += [_STORAGE_ID.pack(shard.storage_id) for _, shard in sorted(checkpoint.shards.items())]
+    parts += [_GAP.pack(gap.start, gap.stop) for gap in checkpoint.gaps]
     return b"".join(parts)
 
 
 def decode_checkpoint(value: bytes) -> Checkpoint:
     """Decode a checkpoint. Raises DirectoryFormatUnknown if a later version wrote it."""
     version, segment, offset, start_group_commit, crc, synced_segment, synced_offset, count = _HEAD.unpack_from(value)
-    if not 1 <= version <= _VERSION_DISCARDED:
+    if not 1 <= version <= _VERSION_GAPS:
         raise DirectoryFormatUnknown(
-            f"The log checkpoint has format {version}, this version of TallyMQ reads {_VERSION_DISCARDED}."
+            f"The log checkpoint has format {version}, this version of TallyMQ reads {_VERSION_GAPS}."
         )
     shards: dict[int, ShardCheckpoint] = {}
     at = _HEAD.size
@@ -124,6 +146,7 @@ def decode_checkpoint(value: bytes) -> Checkpoint:
         for slot, number in enumerate(sorted(shards)):
             (storage_id,) = _STORAGE_ID.unpack_from(value, at + slot * _STORAGE_ID.size)
             shards[number] = replace(shards[number], storage_id=storage_id)
-    return Checkpoint(
-        Position(segment, offset), start_group_commit, crc, Position(synced_segment, synced_offset), shards, first
-    )
+        at += count * _STORAGE_ID.size
+    gaps = tuple(range(*gap) for gap in _GAP.iter_unpack(value[at:])) if version >= _VERSION_GAPS else ()
+    synced = Position(synced_segment, synced_offset)
+    return Checkpoint(Position(segment, offset), start_group_commit, crc, synced, shards, first, gaps)

@@ -2,15 +2,16 @@
 
 - A checkpoint takes effect only when its flush has completed (`completed`). A checkpoint rejected by a stalled store,
   or a failed flush, changes nothing.
-- A segment is deleted only when a flushed checkpoint says that the log starts after it. That checkpoint holds every
+- A segment is deleted only when a flushed checkpoint says that it is released. That checkpoint holds every
   shard's applied index and durable term, vote, base and configuration, and the store writes before it include the new
-  location of every body that was in the segment. Segments are deleted oldest first and never past a pin.
+  location of every body that was in the segment. No checkpoint says so while the segment is pinned.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from itertools import pairwise
 
 from tallymq.raftlog.storage.disk import Disk
 from tallymq.raftlog.storage.keys import checkpoint_key
@@ -26,9 +27,9 @@ from tallymq.raftlog.wal.writer import LogWriter
 class Pin:
     """Prevents the deletion of every segment that was not yet released when the pin was taken."""
 
-    def __init__(self, pins: dict[Pin, int], first_segment: int) -> None:
+    def __init__(self, pins: dict[Pin, int], released: int) -> None:
         self._pins = pins
-        pins[self] = first_segment
+        pins[self] = released
 
     def release(self) -> None:
         """Drop the pin. Idempotent."""
@@ -57,8 +58,10 @@ class Flushes:
         self._pending: _Pending | None = None
         # The checkpoint read from the store at startup counts as flushed.
         self._checkpoint = recovered.checkpoint
-        self._released = self._checkpoint.first_segment - 1
-        self._stated_first = self._checkpoint.first_segment
+        self.released = 0
+        """The number of segments released since startup."""
+        # The released segments that are not detached yet, each with the value of `released` before its release.
+        self._released: dict[int, int] = {}
         self._bytes_until = -recovered.bytes_read
         self._entries_until = -recovered.entries_read
         self._entries = 0
@@ -100,13 +103,15 @@ class Flushes:
         """Create a checkpoint and return the pairs to write immediately before the store is flushed."""
         origin = self._start_of(start_group_commit)
         start = origin.position
-        held = min(self._pins.values(), default=start.segment)
-        first = max(self._stated_first, min(self._released + 1, start.segment, held))
+        # Recovery has checked that no required segment is missing, so every gap comes from a release. A new pin never
+        # covers a released segment, so no checkpoint requires a segment that an earlier one has released.
+        unpinned = self._unpinned()
+        kept = [number for number in self._segments.numbers() if number < start.segment and number not in unpinned]
+        kept.append(start.segment)
+        gaps = tuple(range(before + 1, after) for before, after in pairwise(kept) if after > before + 1)
         checkpoint = Checkpoint(
-            start, start_group_commit, origin.previous, self._writer.synced_end.position, shards, first
+            start, start_group_commit, origin.previous, self._writer.synced_end.position, shards, kept[0], gaps
         )
-        # The first segment must never move back, because the segments before this one may already be deleted.
-        self._stated_first = first
         self._pending = _Pending(checkpoint, self._writer.bytes_written, self._entries)
         return [(checkpoint_key(), encode_checkpoint(checkpoint))]
 
@@ -137,15 +142,19 @@ class Flushes:
         """The oldest segment required by the last flushed checkpoint."""
         return self._checkpoint.first_segment
 
-    @property
-    def released(self) -> int:
-        """The newest released segment. Nothing in the store points to this segment or to an earlier segment."""
-        return self._released
+    def unreleased(self) -> list[int]:
+        """Return the segments to which the store may point, oldest first."""
+        return [number for number in self._segments.numbers() if number not in self._released]
+
+    def _unpinned(self) -> set[int]:
+        """Return the segments that were released before the oldest pin was taken."""
+        pinned_from = min(self._pins.values(), default=self.released)
+        return {number for number, order in self._released.items() if order < pinned_from}
 
     @property
     def is_file_free(self) -> bool:
         """Whether a flush would make a released and unpinned segment deletable."""
-        return min([self._released + 1, *self._pins.values()]) > self.first_segment
+        return not all(map(self._checkpoint.is_released, self._unpinned()))
 
     def applied(self, shard: int, generation: int) -> int:
         """Return the last index of this generation of the shard that a completed flush covers."""
@@ -157,28 +166,30 @@ class Flushes:
         Released segments need no pin, because neither the store nor a new view of the store points to them. If they
         were pinned too, a chain of overlapping pins could retain them forever.
         """
-        return Pin(self._pins, self._released + 1)
+        return Pin(self._pins, self.released)
 
     @property
     def pins(self) -> int:
         """The number of pins held."""
         return len(self._pins)
 
-    def release(self, number: int) -> None:
-        """Release the segments through `number`. Nothing in the store may point to them.
+    def release(self, numbers: Collection[int]) -> None:
+        """Release segments. Nothing in the store may point to them.
 
         Raises ValueError if recovery might still have to scan them.
         """
-        if number >= self.start_segment:
-            raise ValueError(f"segment {number} is not before the recovery start in segment {self.start_segment}")
-        self._released = max(self._released, number)
+        if (newest := max(numbers, default=0)) >= self.start_segment:
+            raise ValueError(f"segment {newest} is not before the recovery start in segment {self.start_segment}")
+        for number in numbers:
+            if number in self._segments and number not in self._released:
+                self._released[number] = self.released
+                self.released += 1
 
     def detach(self) -> list[str]:
         """Detach the deletable segments and return their names, oldest first. They can no longer be read."""
         names = []
-        for number in self._segments.numbers():
-            if number >= self.first_segment:
-                break
+        for number in filter(self._checkpoint.is_released, sorted(self._released)):
+            del self._released[number]
             self.freed_bytes += self._segments.length_or_zero(number)
             names.append(self._segments.detach(number))
         return names

@@ -13,6 +13,8 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from weakref import WeakSet
 
 from tallymq.raftlog.errors import BodyDamaged, LogFull
 from tallymq.raftlog.storage.disk import Disk
@@ -28,6 +30,7 @@ from tallymq.raftlog.wal.recovery import recover
 from tallymq.raftlog.wal.scan_start import ScanStart
 from tallymq.raftlog.wal.segments import Segments
 from tallymq.raftlog.wal.shard_log import ShardLog, ShardLogState, ShardMetadata, count_shards
+from tallymq.raftlog.wal.sparse import SPARSE_START, read_span, reader_of
 from tallymq.raftlog.wal.writer import Draft, LogWriter
 
 
@@ -75,6 +78,7 @@ class NodeLog:
         self._recovered_group_commit = self.synced_group_commit
         self._drafts: list[Draft] = []
         self._copies: dict[int, BodyCopy] = {}  # Body copies in the open group commit, by position in `_drafts`.
+        self._pending_copies = WeakSet[BodyCopy]()
         self._sealed = True
         self._flushes = flushes
         self.scan_start = ScanStart(self._shards, self.read_entry)
@@ -230,7 +234,17 @@ class NodeLog:
         buffers = encode_copy(start, body)
         self._copies[len(self._drafts)] = copy
         self._drafts.append(Draft(Kind.BODY_COPY, shard, term, index, buffers, sum(map(len, buffers))))
+        self._pending_copies.add(copy)
         return copy
+
+    def segments_with_pending_copies(self) -> set[int]:
+        """Return the segments with a body copy whose location may yet be stored."""
+        return {copy.location.segment for copy in self._pending_copies if copy.location is not None}
+
+    def roll(self) -> int:
+        """Make the next group commit begin a new segment, and return its number. In an idle log, `seal` makes one."""
+        self._sealed = False
+        return self._writer.roll()
 
     def seal(self) -> None:
         """Append a seal if the last group commit is durable but no later record says so.
@@ -344,25 +358,30 @@ class NodeLog:
         if payload is not None:
             return payload
         body = self.open_body(shard, index, self._location(shard, index))
+        if body.start == SPARSE_START:
+            raise BodyDamaged(f"only the live batches of entry {index} of shard {shard} could be repaired")
         return body.read(body.length)
 
     def read_slice(self, shard: int, index: int, start: int, length: int) -> bytes:
         """Read part of a payload without verifying the record's checksum. The caller verifies the batch's checksum.
 
         Also works for entries before the base while their bodies are needed. Raises BodyDamaged if the range is outside
-        the stored bytes or unreadable.
+        the stored bytes or unreadable, and BodyRemoved if a sparse copy lacks it.
         """
         payload = self._shards[shard].payload_of(index)
         if payload is not None:
-            found = payload[start : start + length]
-        else:
-            location = self._body_location(shard, index)
-            begin = start - location.start
-            inside = 0 <= begin <= begin + length <= location.length and location.segment in self._segments
-            position = location.offset + HEADER_BYTES + location.prefix_bytes + begin
-            found = self._segments.read(location.segment, position, length) if inside else b""
-        if start < 0 or length < 0 or len(found) != length:
-            raise BodyDamaged(f"bytes {start} to {start + length} of entry {index} of shard {shard} are missing")
+            return reader_of(payload)(start, length)
+        location = self._body_location(shard, index)
+        if location.copied_from == SPARSE_START:
+            return read_span(SPARSE_START, partial(self._read_stored, shard, index, location), (start, length))
+        return self._read_stored(shard, index, location, start - location.start, length)
+
+    def _read_stored(self, shard: int, index: int, location: Location, offset: int, length: int) -> bytes:
+        inside = 0 <= offset <= offset + length <= location.length and location.segment in self._segments
+        position = location.offset + HEADER_BYTES + location.prefix_bytes + offset
+        found = self._segments.read(location.segment, position, length) if inside else b""
+        if len(found) != length:
+            raise BodyDamaged(f"bytes {offset} to {offset + length} of entry {index} of shard {shard} are missing")
         return found
 
     def open_body(self, shard: int, index: int, location: Location | None = None) -> BodyReader:

@@ -112,7 +112,7 @@ def recover(
     elif not mark.is_valid and reader.end.segment:
         LOG.warning("the log's end cannot be checked: its high mark is lost, or an earlier version wrote the log")
     _rewrite_unsynced(segments, reader.synced, reader.end)
-    _remove_outside(disk, segments, checkpoint.first_segment, reader.end.segment)
+    _remove_outside(disk, segments, checkpoint, reader.end.segment)
     # Free the preallocated tail first: a full disk may have no other space for the new segment, which records where the
     # old segment ends. The checks above showed that the removed bytes are not part of the log.
     if reader.end.segment in segments and not loss:
@@ -204,8 +204,7 @@ def _check_beginning(segments: Segments, checkpoint: Checkpoint, newest: int, *,
             f"The log begins with segment {numbers[0]}, but the store has no checkpoint: the log or the store "
             "was lost or belongs to another node."
         )
-    there = set(numbers)
-    missing = [number for number in range(checkpoint.first_segment, checkpoint.start.segment) if number not in there]
+    missing = [number for number in checkpoint.earlier_segments() if number not in segments]
     if known and missing:
         raise LogDamaged(
             f"Segment {missing[0]} of the log is missing but still needed ({len(missing)} "
@@ -323,9 +322,9 @@ def _between(data: bytes, offset: int, gaps: Sequence[int]) -> Iterator[tuple[in
         yield start, data[start - offset :]
 
 
-def _remove_outside(disk: Disk, segments: Segments, first: int, last: int) -> None:
-    """Delete the segments before `first` and after `last`."""
-    _remove(disk, segments, [number for number in segments.numbers() if number < first])
+def _remove_outside(disk: Disk, segments: Segments, checkpoint: Checkpoint, last: int) -> None:
+    """Delete the released segments, and those after `last`."""
+    _remove(disk, segments, [number for number in segments.numbers() if checkpoint.is_released(number)])
     # Newest first, so that a crash never leaves a gap in the segment numbers.
     _remove(disk, segments, [number for number in reversed(segments.numbers()) if number > last])
 

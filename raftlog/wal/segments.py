@@ -1,7 +1,7 @@
 """The log's segment files: naming, creation and a cache of read handles.
 
-A file is named `log-<number>-<salt>.segment`, each part 16 hexadecimal digits. Numbers are consecutive. The
-salt is drawn at random for each segment.
+A file is named `log-<number>-<salt>.segment`, each part 16 hexadecimal digits. Numbers are consecutive, apart
+from the gaps that the checkpoint lists. The salt is drawn at random for each segment.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class Segments:
                 if error.errno not in LOST:
                     raise
                 raise LogDamaged(f"Segment {number} of the log cannot be opened: {error.strerror}.") from error
-            if number + 1 in self._salts:
+            if number + 1 in self._salts or number < max(self._salts):
                 self._lengths[number] = length
         return length
 

@@ -30,7 +30,14 @@ from tallymq.raftlog.wal.records import (
     encode_header,
     round_up,
 )
-from tallymq.raftlog.wal.recovery import NO_SPACE, Recovered, create_segment, first_record, grow_segment
+from tallymq.raftlog.wal.recovery import (
+    FIRST_ALLOCATION_BYTES,
+    NO_SPACE,
+    Recovered,
+    create_segment,
+    first_record,
+    grow_segment,
+)
 from tallymq.raftlog.wal.segments import Segments
 
 UNCACHED_BYTES_MIN = 64 << 10
@@ -107,6 +114,7 @@ class LogWriter:
         # Record counts of the last group commit. Unknown if an earlier process wrote it.
         self._counts = COUNTS_UNKNOWN
         self.bytes_written = 0
+        self._closed_segment = 0
 
     @property
     def open_group_commit(self) -> int:
@@ -170,11 +178,17 @@ class LogWriter:
             self._extent = Extent(*extent)
         return positions
 
+    def roll(self) -> int:
+        """Make the next group commit begin a new segment, and return the number of that segment."""
+        self._closed_segment = self._end.position.segment
+        return self._closed_segment + 1
+
     def _find_target(self, length: int) -> _Target:
         """Find space in the newest segment, which may have to grow, or create the next segment."""
         end = self._end
         start = round_up(end.position.offset)
-        if start + length <= self._capacity or self._grow(start + length) or start <= BLOCK_BYTES:
+        is_open = end.position.segment != self._closed_segment
+        if is_open and (start + length <= self._capacity or self._grow(start + length) or start <= BLOCK_BYTES):
             number = end.position.segment
             return _Target(number, self._file, self._segments.salt(number), start, end.crc, [])
         number, salt = end.position.segment + 1, self._draw_salt()
@@ -183,7 +197,8 @@ class LogWriter:
             salt, SegmentStart(FORMAT_VERSION, number, end.position, end.group_commit, synced), end.crc
         )
         needed = BLOCK_BYTES + round_up(length)
-        file, self._capacity_next = create_segment(self._segments, number, salt, self._segment_bytes, needed)
+        size = self._segment_bytes if is_open else min(self._segment_bytes, FIRST_ALLOCATION_BYTES)
+        file, self._capacity_next = create_segment(self._segments, number, salt, size, needed)
         return _Target(number, file, salt, BLOCK_BYTES, crc, [*buffers, _FIRST_PADDING])
 
     def _grow(self, end: int) -> bool:

@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Callable, Sequence
 
+from tallymq.raftlog.apply.state_format import SPARSE_LOG_FORMAT, format_of, format_pair
 from tallymq.raftlog.maintenance.entry_locations import first_location
 from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.storage.keys import decode_applied, location_key, location_range, state_key
@@ -44,11 +45,14 @@ class ReclaimMachine(LogMachine):
         self.freed = 0
         self.carried = 0
         self.skipped = 0
+        self.gaps = 0
         super().__init__(seed)
         self.open_reclaiming()
 
     def open_reclaiming(self) -> None:
         self.pins = []
+        if self.random.random() < 0.5:
+            assert self.store.write([format_pair(SPARSE_LOG_FORMAT)])
         self.states = {shard: self.state(shard) for shard in SHARDS}
         live_share_max = self.random.choice((0.2, 0.6, 1.0))
         self.reclaiming = Reclaiming(self.log, self.store, self.states, live_share_max, self.drop_prefix)
@@ -79,11 +83,11 @@ class ReclaimMachine(LogMachine):
         assert self.store.write([(state_key(shard, generation, keys.body_key(index)), None) for index in gone])
 
     def reclaim(self) -> None:
-        before = self.reclaiming.compacted_bytes
+        before = self.reclaiming.copier.copied_bytes
         for _ in range(self.random.randint(1, 12)):
             if self.reclaiming.step() is not True:
                 break
-        self.carried += self.reclaiming.compacted_bytes - before
+        self.carried += self.reclaiming.copier.copied_bytes - before
 
     def flush_all(self) -> None:
         """Run a node's periodic cycle: write, sync, apply, flush and delete released segments."""
@@ -118,7 +122,7 @@ class ReclaimMachine(LogMachine):
 
     def is_kept(self, name: str) -> bool:
         parsed = parse_segment_name(name)
-        return parsed is not None and parsed[0] > self.log.flushes.released
+        return parsed is not None and parsed[0] in self.log.flushes.unreleased()
 
     def unpin(self) -> None:
         if self.pins:
@@ -143,8 +147,11 @@ class ReclaimMachine(LogMachine):
 
     def crash(self, *, power: bool) -> None:
         super().crash(power=power)
+        may_have_gaps = format_of(self.store) >= SPARSE_LOG_FORMAT
         self.open_reclaiming()
         self.check()
         numbers = self.log.segments.numbers()
-        assert numbers == list(range(numbers[0], numbers[-1] + 1))
+        has_gaps = len(numbers) <= numbers[-1] - numbers[0]
+        assert may_have_gaps or not has_gaps
+        self.gaps += has_gaps
         assert numbers[0] >= self.log.flushes.first_segment

@@ -7,7 +7,7 @@ from tests.support.reclaim_machine import ReclaimMachine
 
 pytestmark = pytest.mark.long
 
-CUTS = {"freed": 0, "carried": 0, "skipped": 0}
+CUTS = {"freed": 0, "carried": 0, "skipped": 0, "gaps": 0}
 
 
 @pytest.fixture(autouse=True)
@@ -27,10 +27,12 @@ def test_live_data_survives_power_cuts_during_reclamation(seed: int) -> None:
     CUTS["freed"] += machine.freed
     CUTS["carried"] += machine.carried
     CUTS["skipped"] += machine.skipped
+    CUTS["gaps"] += machine.gaps
     assert machine.crashes == 6
 
 
 def test_the_power_cut_runs_free_and_copy_enough_data_to_be_meaningful() -> None:
+    assert CUTS["gaps"] > 5
     assert CUTS["freed"] > 100
     assert CUTS["carried"] > 100_000
     assert CUTS["skipped"] > 1_000

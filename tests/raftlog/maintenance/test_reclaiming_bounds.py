@@ -4,13 +4,14 @@ from collections.abc import Iterable, Iterator
 
 import pytest
 
-from tallymq.raftlog.maintenance import reclaiming
-from tallymq.raftlog.maintenance.reclaiming import SEGMENTS_AT_ONCE, Reclaiming, _Survey
+from tallymq.raftlog.maintenance import copying, reclaiming
+from tallymq.raftlog.maintenance.reclaiming import Reclaiming, _Survey
 from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.storage.store import Pair
 from tallymq.raftlog.wal.bodies import BodyReader
+from tallymq.raftlog.wal.records import HEADER_BYTES
 from tests.raftlog.maintenance.test_scrubbing import damage
-from tests.raftlog.wal.test_freeing import BODY_BYTES, SEGMENT_BYTES, OneShard
+from tests.raftlog.wal.test_freeing import BODY_BYTES, OneShard
 from tests.support.logs import append, apply_all, finish_group_commit, open_log
 from tests.support.memory_disk import MemoryDisk, MemoryFile
 from tests.support.power_cut_store import PowerCutStore
@@ -18,56 +19,38 @@ from tests.support.reclaim_machine import StoredState
 
 
 def test_live_bodies_are_copied_in_bounded_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(reclaiming, "ENTRIES_MAX", 15, raising=False)
-    monkeypatch.setattr(reclaiming, "COPIES_MAX", 4, raising=False)
+    monkeypatch.setattr(copying, "COPIES_MAX", 4)
     needed = range(1, 60)
     shard = OneShard(*needed, live_share_max=1.0)
-    carried: list[int] = []
     written: list[int] = []
-    carry, write = Reclaiming._copy_live, shard.store.write
-
-    def noting_compaction(self: Reclaiming, entries: list) -> object:  # type: ignore[type-arg]
-        carried.append(len(entries))
-        return carry(self, entries)
+    write = shard.store.write
 
     def noting_write(pairs: object) -> bool:
         listed = list(pairs)  # type: ignore[call-overload]
         written.append(sum(value is not None and key[:1] == b"\x03" for key, value in listed))
         return write(listed)
 
-    monkeypatch.setattr(Reclaiming, "_copy_live", noting_compaction)
     monkeypatch.setattr(shard.store, "write", noting_write)
     assert shard.reclaim(), "segments are still deleted"
-    assert 0 < max(carried) <= 15 + SEGMENT_BYTES // BODY_BYTES, "with what the oldest file has"
     assert 0 < max(written) <= 4
     assert all(shard.log.read_slice(0, index, 0, 20) == shard.body(index)[:20] for index in needed)
-
-
-def test_an_oldest_segment_full_of_small_live_entries_does_not_retain_later_dead_segments(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(reclaiming, "ENTRIES_MAX", 5)
-    shard = OneShard(*range(1, 7), 60, 70, 80, 90)
-    assert len(shard.reclaim()) >= 5
-    assert all(shard.log.read_slice(0, index, 0, 20) == shard.body(index)[:20] for index in (1, 6, 60, 90))
 
 
 def test_copies_count_toward_the_budget_only_until_their_source_segments_are_deleted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Overlapping snapshots always pin some segments, but never the same ones for long."""
-    monkeypatch.setattr(reclaiming, "SEGMENTS_AT_ONCE", 4)
-    monkeypatch.setattr(reclaiming, "COPIED_BYTES_MAX", BODY_BYTES)
+    monkeypatch.setattr(reclaiming, "COPIED_BYTES_MAX", HEADER_BYTES + BODY_BYTES)
     shard = OneShard(1, 70)
     first = shard.log.flushes.pin()
     while not shard.log.flushes.released:
         shard.reclaim(passes=1)
     second = shard.log.flushes.pin()
     shard.reclaim()
-    assert shard.reclaiming.compacted_bytes == BODY_BYTES
+    assert shard.reclaiming.copier.copied_bytes == BODY_BYTES
     first.release()
     assert shard.reclaim()
-    assert shard.reclaiming.compacted_bytes == 2 * BODY_BYTES
+    assert shard.reclaiming.copier.copied_bytes == 2 * BODY_BYTES
     second.release()
 
 
@@ -116,7 +99,7 @@ def test_the_last_entries_of_the_segments_are_scanned_once_for_all_shards(
     assert dropped.keys() == set(shards)
 
 
-def test_a_pass_releases_more_of_a_longer_log_and_the_next_continues_despite_pins() -> None:
+def test_a_pass_releases_all_dead_segments_despite_pins() -> None:
     """Each pass reads every location, so a log would outgrow passes that always freed the same amount."""
     store, count = PowerCutStore(), 200
     log = open_log(MemoryDisk(), store, segment_bytes=32 * 1024)
@@ -137,12 +120,10 @@ def test_a_pass_releases_more_of_a_longer_log_and_the_next_continues_despite_pin
     finish_group_commit(log)
     pin = log.flushes.pin()
     passing = Reclaiming(log, store, {0: StoredState(store, 0)}, 0.2, lambda shard, index: None)
-    for _ in range(2):
-        before = log.flushes.released
-        while passing.step() is not None:
-            pass
-        assert log.flushes.released > before + SEGMENTS_AT_ONCE
-        assert flush() == []
+    while passing.step() is not None:
+        pass
+    assert log.flushes.released == count // 2
+    assert flush() == []
     pin.release()
     assert len(flush()) == log.flushes.released
 
@@ -151,16 +132,15 @@ def test_passes_share_one_copy_budget_while_released_segments_are_pinned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A snapshot may take hours, and repeated passes would fill the disk meanwhile."""
-    monkeypatch.setattr(reclaiming, "SEGMENTS_AT_ONCE", 4)
     shard = OneShard(1, 50)
     pin = shard.log.flushes.pin()
     with monkeypatch.context() as bound:
-        bound.setattr(reclaiming, "COPIED_BYTES_MAX", BODY_BYTES)
+        bound.setattr(reclaiming, "COPIED_BYTES_MAX", HEADER_BYTES + BODY_BYTES)
         assert shard.reclaim() == []
-        assert shard.reclaiming.compacted_bytes == BODY_BYTES
+        assert shard.reclaiming.copier.copied_bytes == BODY_BYTES
     given_up = shard.log.flushes.released
     assert shard.reclaim() == []
-    assert shard.reclaiming.compacted_bytes == 2 * BODY_BYTES, "one message must not keep all files behind its own"
+    assert shard.reclaiming.copier.copied_bytes == 2 * BODY_BYTES, "one message must not keep all files behind its own"
     assert shard.log.flushes.released > given_up
     pin.release()
     assert len(shard.reclaim()) > 8
@@ -198,20 +178,20 @@ def test_bodies_that_died_after_the_scan_are_dropped_one_per_slice(monkeypatch: 
     needed = range(1, 7)
     shard = OneShard(*needed, live_share_max=1)
     shard.reclaim(passes=1)
-    carry, write = Reclaiming._copy_live, shard.store.write
+    carry, write = copying.Copier.empty, shard.store.write
     forgotten = 0
 
-    def given_up(self: Reclaiming, entries: list[tuple[int, int, Location]]) -> Iterator[bool]:
+    def given_up(*arguments: object) -> Iterator[bool]:
         shard.store.write([(shard.body_key(index), None) for index in needed])
         monkeypatch.setattr(shard.store, "write", counting)
-        return carry(self, entries)
+        return carry(*arguments)
 
     def counting(pairs: Iterable[Pair]) -> bool:
         nonlocal forgotten
         forgotten += 1
         return write(pairs)
 
-    monkeypatch.setattr(Reclaiming, "_copy_live", given_up)
+    monkeypatch.setattr(copying.Copier, "empty", given_up)
     slices = [forgotten]
     while shard.reclaiming.step() is not None:
         slices.append(forgotten)
@@ -222,14 +202,14 @@ def test_bodies_that_died_after_the_scan_are_dropped_one_per_slice(monkeypatch: 
 def test_a_pass_reports_a_limited_number_of_damaged_bodies_and_reads_one_per_slice(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(reclaiming, "DAMAGED_MAX", 3)
+    monkeypatch.setattr(copying, "DAMAGED_MAX", 3)
     shard = OneShard(*range(1, 7), live_share_max=1)
     asked: list[int] = []
     slices: list[int] = []
     for index in range(1, 7):
         damage(shard, index, 0)
     shard.reclaim(passes=1)
-    shard.reclaiming.on_damaged = lambda _, index: asked.append(index)
+    shard.reclaiming.copier.on_damaged = lambda _, index: asked.append(index)
     for _ in range(2):
         asked.clear()
         while shard.reclaiming.step() is not None:
@@ -246,7 +226,7 @@ def test_a_damaged_body_is_read_once_and_reported_in_each_pass_until_repaired(
     damage(shard, 1, 0)
     asked: list[int] = []
     read: list[int] = []
-    shard.reclaiming.on_damaged = lambda _, index: asked.append(index)
+    shard.reclaiming.copier.on_damaged = lambda _, index: asked.append(index)
     open_body = shard.log.open_body
 
     def noting(number: int, index: int, location: Location) -> BodyReader:
@@ -254,9 +234,10 @@ def test_a_damaged_body_is_read_once_and_reported_in_each_pass_until_repaired(
         return open_body(number, index, location)
 
     monkeypatch.setattr(shard.log, "open_body", noting)
-    assert shard.reclaim(passes=4) == [], "the first lets Raft forget it"
+    # The first pass lets Raft forget the entry.
+    shard.reclaim(passes=4)
     assert (asked, read) == ([1, 1, 1], [1])
-    shard.reclaiming.retry_damaged()
+    shard.reclaiming.copier.retry_damaged()
     assert shard.reclaim(passes=2) == []
     assert (asked, read) == ([1] * 5, [1, 1]), "the disk may have had a bad moment"
     copy = shard.log.append_body_copy(0, 1, 3, 0, shard.body(1))

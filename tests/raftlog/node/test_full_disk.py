@@ -253,7 +253,7 @@ async def test_a_node_that_starts_below_its_minimum_free_space_rejects_writes_at
     host = await Host.start(settings_for(tmp_path, free_bytes_min=1 << 50), RecordingListener(), "test")
     try:
         assert isinstance(host.write_error, DiskFull)
-        assert host.reclaiming._reclaiming.free_bytes == host.free_bytes > 0, "so much may be copied to free more"
+        assert host.reclaiming.compaction.free_bytes == host.free_bytes > 0, "so much may be copied to free more"
         await until(lambda: all(shard.is_leader for shard in host.shards.values()))
     finally:
         await host.stop()
@@ -261,9 +261,9 @@ async def test_a_node_that_starts_below_its_minimum_free_space_rejects_writes_at
 
 async def test_a_replica_waiting_for_space_triggers_reclamation(tmp_path: Path) -> None:
     async with running(settings_for(tmp_path)) as host:
-        assert not host.reclaiming._reclaiming.is_blocked
+        assert not host.reclaiming.compaction.is_blocked
         assert not host.snapshots._intake.admit(1, 1 << 60, has_begun=False)
-        await until(lambda: host.reclaiming._reclaiming.is_blocked)
+        await until(lambda: host.reclaiming.compaction.is_blocked)
         host.reclaiming._took_s = 10
         assert host.reclaiming._rest_s() == 100, "that may last for days"
 

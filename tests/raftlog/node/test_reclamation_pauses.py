@@ -105,7 +105,7 @@ async def test_shard_wakeups_back_off_while_a_base_waits_for_a_hanging_disk(
             reclaiming._base_group_commit = 0
 
     monkeypatch.setattr(asyncio, "sleep", noting)
-    monkeypatch.setattr(reclaiming._reclaiming, "step", lambda: None)
+    monkeypatch.setattr(reclaiming.compaction, "step", lambda: None)
     reclaiming._base_group_commit = reclaiming._log.synced_group_commit + 1
     await reclaiming._pass()
     assert waits_s[0] == COMMIT_POLL_S
@@ -139,7 +139,7 @@ def test_compaction_intensifies_well_before_messages_are_rejected(
         ((short_percent - 1) * percent_bytes, True),
     ):
         reclaiming.note_space(free_bytes, is_full=False, replicas_wait=False)
-        assert (reclaiming._reclaiming.is_short, reclaiming._reclaiming.is_blocked) == (is_short, False)
+        assert (reclaiming.compaction.is_short, reclaiming.compaction.is_blocked) == (is_short, False)
 
 
 @pytest.mark.parametrize(

@@ -187,7 +187,7 @@ def test_a_segment_that_cannot_be_opened_is_kept_and_the_node_continues(monkeypa
     name = segment_name(number, shard.log.segments.salt(number))
     shard.log.segments.close()
     monkeypatch.setattr(shard.disk, "open", unopened(shard.disk, name))
-    shard.reclaiming.on_damaged = lambda _, index: asked.add(index)
+    shard.reclaiming.copier.on_damaged = lambda _, index: asked.add(index)
     assert shard.reclaim()
     assert (shard.log.segments.numbers()[0], shard.reclaiming.damaged_segment, asked) == (number, number, {35})
     assert shard.log.segments.size_bytes > 0

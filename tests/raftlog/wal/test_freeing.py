@@ -2,6 +2,7 @@
 
 import pytest
 
+from tallymq.raftlog.apply.state_format import JUMPS_FORMAT, SPARSE_LOG_FORMAT, format_pair
 from tallymq.raftlog.errors import LogDamaged
 from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE, Reclaiming
 from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, encode_applied, state_key
@@ -25,8 +26,9 @@ COUNT = 100
 class OneShard:
     """A log of a hundred applied and flushed entries in about ten segments. `needed` holds the live ones."""
 
-    def __init__(self, *needed: int, live_share_max: float = 0.5) -> None:
+    def __init__(self, *needed: int, live_share_max: float = 0.5, state_format: int = SPARSE_LOG_FORMAT) -> None:
         self.disk, self.store = MemoryDisk(), PowerCutStore()
+        self.store.write([format_pair(state_format)])
         self.log = open_log(self.disk, self.store, segment_bytes=SEGMENT_BYTES)
         self.log.append_hard_state(0, 3, "node-b")
         for number in range(COUNT):
@@ -101,7 +103,7 @@ def test_a_few_live_bodies_are_copied_forward_and_readable_after_a_restart() -> 
     shard = OneShard(*needed)
     gone = shard.reclaim()
     assert len(gone) >= 8
-    assert shard.reclaiming.compacted_bytes == BODY_BYTES * len(needed)
+    assert shard.reclaiming.copier.copied_bytes == BODY_BYTES * len(needed)
     for log in (shard.log, shard.reopen()):
         for index in needed:
             assert log.read_slice(0, index, 0, BODY_BYTES) == shard.body(index)
@@ -126,7 +128,7 @@ def test_mostly_live_segments_stay_unless_space_is_short(dead_every: int, pressu
     needed = [index for index in range(1, COUNT + 1) if index % dead_every]
     shard = OneShard(*needed, live_share_max=0.3)
     assert shard.reclaim() == []
-    assert shard.reclaiming.compacted_bytes == 0
+    assert shard.reclaiming.copier.copied_bytes == 0
     setattr(shard.reclaiming, pressure, True)
     assert shard.reclaim() != []
     for index in needed:
@@ -191,16 +193,18 @@ def test_overlapping_pins_do_not_retain_segments_that_only_the_first_needed() ->
     later.release()
 
 
-def test_a_damaged_body_that_is_needed_keeps_its_file_and_those_after_it() -> None:
-    shard = OneShard(35)
+@pytest.mark.parametrize("state_format", [JUMPS_FORMAT, SPARSE_LOG_FORMAT])
+def test_a_damaged_body_that_is_needed_keeps_its_file(state_format: int) -> None:
+    shard = OneShard(35, state_format=state_format)
     asked: list[tuple[int, int]] = []
-    shard.reclaiming.on_damaged = lambda *entry: asked.append(entry)
+    shard.reclaiming.copier.on_damaged = lambda *entry: asked.append(entry)
     location = shard.log.location_pair(0, 35)
     found = shard.log._location(0, 35)
     shard.disk.files[segment_name(found.segment, shard.log.segments.salt(found.segment))].data[found.offset + 500] ^= 1
     gone = shard.reclaim()
     assert gone
-    assert shard.reclaiming.damaged_segment == found.segment == shard.log.segments.numbers()[0]
+    assert [*shard.reclaiming.copier.damaged_segments] == [found.segment] == shard.log.segments.numbers()[:1]
+    assert (found.segment + 1 in shard.log.segments) == (state_format == JUMPS_FORMAT)
     assert shard.store.get(location[0]) == location[1]
     assert set(asked) == {(0, 35)}
     before = len(asked)
@@ -217,13 +221,13 @@ def test_no_segment_is_deleted_before_a_flush_has_completed() -> None:
     finish_group_commit(log)
     first = flushes.first_segment
     shard.store.write(log.checkpoint_pairs({0: COUNT}))
-    flushes.release(flushes.start_segment - 1)
+    flushes.release(range(flushes.start_segment))
     assert flushes.detach() == []
     shard.store.write(log.checkpoint_pairs({0: COUNT}))
     assert flushes.first_segment == first
     assert flushes.detach() == []
     with pytest.raises(ValueError, match="not before"):
-        flushes.release(flushes.start_segment)
+        flushes.release([flushes.start_segment])
 
 
 def test_a_prefix_is_dropped_only_as_far_as_a_completed_flush_has_it() -> None:
@@ -278,6 +282,65 @@ def test_a_leftover_released_segment_is_deleted_at_startup() -> None:
     log = open_log(disk, shard.store.at_batch(0), segment_bytes=SEGMENT_BYTES)
     assert log.segments.numbers()[0] == shard.log.flushes.first_segment
     assert len(disk.segment_names()) == len(log.segments.numbers())
+
+
+OLD_AND_LIVE = (*range(1, 29), *range(57, 71))
+"""These entries fill segments 1 to 4, 9 and 10."""
+
+
+def test_dead_segments_between_live_ones_are_deleted_without_any_free_space() -> None:
+    shard = OneShard(*OLD_AND_LIVE)
+    kept = dict(shard.disk.files)
+    shard.disk.capacity = shard.disk.used_bytes()
+    shard.reclaiming.free_bytes = 0
+    shard.reclaim()
+    assert shard.log.segments.numbers() == [1, 2, 3, 4, 9, 10, 15]
+    assert shard.reclaiming.copier.copied_bytes == 0
+    # A power cut brings the deleted files back.
+    shard.disk.capacity *= 2
+    shard.disk.files = kept | shard.disk.files
+    log = shard.reopen()
+    assert log.segments.numbers() == [1, 2, 3, 4, 9, 10, 15, 16]
+    assert all(log.read_slice(0, index, 0, BODY_BYTES) == shard.body(index) for index in OLD_AND_LIVE)
+
+
+@pytest.mark.parametrize("lost", [1, 4, 9, 10])
+def test_a_lost_segment_beside_a_gap_is_not_taken_for_a_released_one(lost: int) -> None:
+    shard = OneShard(*OLD_AND_LIVE)
+    shard.reclaim()
+    shard.disk.remove(segment_name(lost, shard.log.segments.salt(lost)))
+    shard.reclaim()
+    with pytest.raises(LogDamaged, match=rf"Segment {lost} of the log is missing but still needed \(1 missing"):
+        shard.reopen()
+
+
+def test_the_log_gets_no_gaps_while_an_older_version_may_open_it() -> None:
+    shard = OneShard(*OLD_AND_LIVE, live_share_max=0.2, state_format=JUMPS_FORMAT)
+    assert shard.reclaim() == []
+    assert shard.store.get(checkpoint_key())[0] == 2
+    shard.store.write([format_pair(SPARSE_LOG_FORMAT)])
+    assert len(shard.reclaim()) == 8
+
+
+def test_a_segment_stays_while_the_location_of_a_copy_in_it_is_yet_to_be_stored() -> None:
+    """A stalled store may keep a repair or a snapshot from storing it."""
+    shard = OneShard(*range(1, 8))
+    shard.log.roll()
+    copy = shard.log.append_body_copy(0, 1, 3, 0, shard.body(1))
+    finish_group_commit(shard.log)
+    shard.log.roll()
+    shard.log.seal()
+    shard.reclaim()
+    shard.store.write([copy.pair()])
+    assert shard.log.read_slice(0, 1, 0, BODY_BYTES) == shard.body(1)
+
+
+def test_a_full_disk_does_not_copy_the_same_bodies_for_ever() -> None:
+    shard = OneShard(*range(1, COUNT + 1))
+    shard.reclaiming.is_blocked = True
+    shard.reclaiming.free_bytes = FREE_SHARE * 8 * BODY_BYTES
+    shard.reclaim(passes=20)
+    assert shard.reclaim() == []
 
 
 def test_a_version_1_checkpoint_is_read() -> None:

@@ -140,7 +140,7 @@ def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
         for _ in range(2):
             store.write(log.checkpoint_pairs({}))
             log.flushes.completed()
-            log.flushes.release(log.flushes.start_segment - 1)
+            log.flushes.release(range(log.flushes.start_segment))
         log.flushes.remove(log.flushes.detach())
         assert kept in disk.names()
         log.unpin_pre_reset(0)
@@ -150,7 +150,7 @@ def test_segments_from_before_a_loss_stay_until_unpinned() -> None:
     for _ in range(2):
         store.write(log.checkpoint_pairs({}))
         log.flushes.completed()
-        log.flushes.release(log.flushes.start_segment - 1)
+        log.flushes.release(range(log.flushes.start_segment))
     log.flushes.remove(log.flushes.detach())
     assert kept not in disk.names()
 

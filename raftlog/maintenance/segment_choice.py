@@ -1,0 +1,53 @@
+"""Chooses the segments that are worth compacting.
+
+`share` is the largest live fraction at which copying is worthwhile, and `budget` the most bytes that may be copied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(slots=True)
+class Usage:
+    """What a segment holds. `copied_bytes` were written there by compaction. Sizes include the records' headers."""
+
+    size_bytes: int
+    copied_bytes: int = 0
+    live_bytes: int = 0
+    entries: int = 0
+
+    @property
+    def entry_bytes(self) -> float:
+        """The mean size of the live entries."""
+        return self.live_bytes / max(self.entries, 1)
+
+    def is_worthwhile(self, share: float) -> bool:
+        """Return whether the segment is worth compacting.
+
+        Large copies can leave up to half of a segment unused, and copying them again would leave as much.
+        """
+        is_compacted = self.live_bytes >= self.copied_bytes > self.size_bytes // 3
+        return self.live_bytes <= share * self.size_bytes and not is_compacted
+
+
+def emptiest(segments: Mapping[int, Usage], budget: int) -> list[int]:
+    """Return as many segments as the budget allows, from the lowest live fraction up."""
+    chosen = []
+    for number, usage in sorted(segments.items(), key=lambda item: item[1].live_bytes / max(item[1].size_bytes, 1)):
+        if usage.live_bytes <= budget:
+            budget -= usage.live_bytes
+            chosen.append(number)
+    return chosen
+
+
+def oldest(segments: Mapping[int, Usage], share: float, budget: int) -> list[int]:
+    """Return the longest prefix of the log that is worth compacting as a whole, for a log that may have no gaps."""
+    last = size_bytes = live_bytes = 0
+    for number, usage in segments.items():
+        size_bytes += usage.size_bytes
+        live_bytes += usage.live_bytes
+        if live_bytes <= min(share * size_bytes, budget):
+            last = number
+    return [number for number in segments if number <= last]
