@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from tallymq._base.formats import duration_text, size_text, time_text
 from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._cluster.shard_time import clocks_off, shards_off
+from tallymq._cluster.space import FREE_SPACE, contents, is_full
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
@@ -298,7 +299,12 @@ def _zone_risks(zones: Sequence[ZoneLoss]) -> Iterator[Finding]:
 
 
 def _quorum(cluster_view: Survey, spare: Mapping[int, int]) -> Iterator[Finding]:
-    lost = [number for number, left in spare.items() if left < 0]
+    full_nodes = {answer.node for answer in cluster_view.responding if is_full(answer.report)}
+    stopped = [number for number, left in spare.items() if left < 0]
+    lost = [number for number in stopped if spare[number] + len(full_nodes & _voters(number, cluster_view)) < 0]
+    if full := [number for number in stopped if number not in lost]:
+        message = f"Fewer than a majority of the voters of {_numbers(full)} are healthy, because disks are full."
+        yield Finding("quorum", PROBLEM, _numbers(full), message, "A full disk loses no data: free space on it.")
     at_risk = [number for number, left in spare.items() if left == 0]
     if lost:
         message = f"Fewer than a majority of the voters of {_numbers(lost)} are healthy."
@@ -326,13 +332,13 @@ def _disks(cluster_view: Survey) -> Iterator[Finding]:
             message = f"{node} refuses writes: {report.refusal.rstrip('.')}."
             if awaited := _new_replicas(node, cluster_view):
                 message += f" New replicas of {_numbers(awaited)} wait for disk space there."
-            yield Finding("disks", PROBLEM, node, message, "Free disk space; it then accepts writes again by itself.")
+            yield Finding("disks", PROBLEM, node, message + contents(report), FREE_SPACE)
         elif 0 < report.free_bytes < FREE_SPACE_FACTOR * report.free_bytes_min:
             message = (
                 f"The disk of {node} is nearly full: {size_text(report.free_bytes)} free, "
                 f"writes are refused below {size_text(report.free_bytes_min)}."
             )
-            yield Finding("disks", PROBLEM, node, message, "Free disk space, or give it a larger disk.")
+            yield Finding("disks", PROBLEM, node, message + contents(report), FREE_SPACE)
         elif report.refuses_copies and (awaited := _new_replicas(node, cluster_view)):
             message = f"New replicas of {_numbers(awaited)} wait for disk space on {node}."
             yield Finding("disks", NOTICE, node, message, "Free disk space, or give it a larger disk.")

@@ -29,6 +29,7 @@ from tallymq.admin.cluster import (
     StopCheck,
 )
 from tallymq.admin.connections import ClosedConnections, Connection, Connections
+from tallymq.admin.erasure import Erasure, NodeErasure
 from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, UncheckedRange
 from tallymq.admin.membership import Admission, ClusterSize, NodeChange, NodeOperation, PlanStep, ShardTransfer
 from tallymq.admin.messages import (
@@ -83,6 +84,8 @@ __all__ = [
     "ClosedConnections",
     "Connection",
     "Connections",
+    "Erasure",
+    "NodeErasure",
     "AuthStatus",
     "Backup",
     "BackupPruning",

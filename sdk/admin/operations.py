@@ -27,6 +27,7 @@ from tallymq.admin.backups import BackupOperations
 from tallymq.admin.browsing import BrowsingOperations
 from tallymq.admin.cluster import ClusterOperations
 from tallymq.admin.connections import ConnectionOperations
+from tallymq.admin.erasure import ErasureOperations
 from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
 from tallymq.admin.messages import MessageOperations
@@ -56,6 +57,7 @@ class Operations(
     AccessOperations,
     AuditOperations,
     ConnectionOperations,
+    ErasureOperations,
     BackupOperations,
     BrowsingOperations,
     ClusterOperations,

@@ -1,14 +1,15 @@
-"""`tallymq cluster`: status, health."""
+"""`tallymq cluster`: status, health, erase."""
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 import click
 
-from tallymq._base.formats import plain_text
-from tallymq.admin import ClusterHealth, ClusterStatus, ShardStatus
-from tallymq.cli.command import Group, Run, pass_run
+from tallymq._base.formats import plain_text, size_text
+from tallymq.admin import ClusterHealth, ClusterStatus, Erasure, ShardStatus
+from tallymq.cli.command import Group, Run, confirm, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import show_duration
@@ -96,3 +97,46 @@ def health(run: Run, ctx: click.Context) -> None:
             )
     if not found.healthy:
         ctx.exit(Exit.FAILURE)
+
+
+ERASURE_POLL_S = 1.0
+
+
+@cluster.command(examples=("tallymq cluster erase --yes", "tallymq cluster erase --resume 5f0c2a9e41d7b386"))
+@click.option("--resume", metavar="ID", help="Follow an erasure that has already begun.")
+@yes_option
+@click.pass_context
+@pass_run
+def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
+    """Remove deleted, purged and expired messages from the files of every node, and wait until that is done.
+
+    Exits with 1 if some remain, because they share a batch with stored messages.
+    """
+    confirm("Erase all deleted messages? Every node will rewrite its log.", yes=yes or bool(resume))
+    erasure = run.writer.erase_deleted(resume)
+    run.printer.say(f"If this command ends early, `tallymq cluster erase --resume {erasure.erasure_id}` continues.")
+    said = ""
+    while not erasure.done:
+        if (progress := _erasure_progress(erasure)) != said:
+            run.printer.say(progress)
+            said = progress
+        time.sleep(ERASURE_POLL_S)
+        erasure = run.writer.erase_deleted(erasure.erasure_id)
+    outcome = "The deleted messages are erased from the files of every node."
+    if unerased := [f"{node.unerased_messages:,} on {node.node}" for node in erasure.nodes if node.unerased_messages]:
+        outcome = (
+            f"Some deleted messages remain ({', '.join(unerased)}), because they were published in one batch with "
+            "messages that are still stored. All others are erased."
+        )
+    run.printer.entry(item_of(erasure), outcome)
+    if unerased:
+        ctx.exit(Exit.FAILURE)
+
+
+def _erasure_progress(erasure: Erasure) -> str:
+    return "; ".join(
+        f"{node.node}: "
+        + (f"waits for {node.waits_for}" if node.waits_for else f"{size_text(node.remaining_bytes)} left")
+        for node in erasure.nodes
+        if not node.done
+    )

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from tallymq.raftlog.errors import BodyRemoved
 from tallymq.raftlog.maintenance.disk_speed import DiskStatus
 from tallymq.raftlog.membership import Change, ChangeRejection, Configuration, Membership
 from tallymq.raftlog.raft.progress import PeerProgress
@@ -17,6 +18,7 @@ from tallymq.txn.model.types import Reference, View
 if TYPE_CHECKING:
     # Not at run time: a gateway loads the core, but not Raft.
     from tallymq.raftlog.apply.shard_clock import ShardClock
+    from tallymq.raftlog.node.eraser import Eraser
     from tallymq.raftlog.node.exports import Exports
     from tallymq.raftlog.node.shard import LeaderHint
 
@@ -135,6 +137,14 @@ class Shard(Protocol):
         """Return the bytes of a stored batch after verifying their checksum."""
 
 
+def read_if_kept(shard: Shard, reference: Reference) -> bytes:
+    """Read a batch that may have no deliverable message left. Return b"" if compaction has removed it."""
+    try:
+        return shard.read(reference)
+    except BodyRemoved:
+        return b""
+
+
 class Host(Protocol):
     """The node's Raft host."""
 
@@ -165,6 +175,10 @@ class Host(Protocol):
     @property
     def exports(self) -> Exports:
         """Reads shards for backups."""
+
+    @property
+    def eraser(self) -> Eraser:
+        """Erases deleted messages from this node's files."""
 
     @property
     def is_removed(self) -> bool:

@@ -14,6 +14,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.quotas import Exchange
 from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
+from tallymq.service.core.admin.cluster.erasure import ErasureAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
 from tallymq.service.core.admin.cluster.nodes import ReportSources
 from tallymq.service.core.admin.topics import delayed
@@ -169,6 +170,7 @@ class Parts:
     def _build_admin(self, settings: ServerSettings, reloader: Reloader, authority: Authority | None) -> Administration:
         cluster, data, monitors, dispatcher = self.cluster, self.data, self.monitors, self.broker.dispatcher
         dispatcher.add(ConnectionAdmin(cluster, self.core.clients, RemoteClients(self.rpc, self.gateways.links)))
+        dispatcher.add(ErasureAdmin(cluster, self.broker.router.at))
         dispatcher.add(MonitoringAdmin(cluster.node, settings.data, monitors.monitor.samples, monitors.monitor.flows))
         sources = ReportSources(
             self.gateways.statuses, lambda: data.admission.policy.stage.value, monitors.warnings, reloader.expiry_ms

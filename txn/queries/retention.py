@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from tallymq.txn.consumption.in_flight import entries_at
 from tallymq.txn.maintenance.trimming import trim_until, watermarks
 from tallymq.txn.model import jumps, keys
+from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import QueueState
 from tallymq.txn.model.types import View
@@ -27,6 +30,12 @@ def holders(view: View, topic: str, number: int, now_ms: int) -> list[str]:
         if oldest is not None and (watermark < until or (queue.retention_ms > 0 and oldest.visible_ms <= old_ms)):
             found.append(group)
     return found
+
+
+def unfinished(view: View, queue: QueueInfo) -> Counter[str]:
+    """Return how many messages a queue keeps for each of its groups."""
+    found = watermarks(reading(view), keys.queue_id_of(queue.topic_id, queue.queue))
+    return Counter({group: queue.next_offset - max(watermark, queue.first_offset) for group, watermark in found})
 
 
 def backlog(view: View, group: str, topic: str, number: int) -> tuple[int, int] | None:

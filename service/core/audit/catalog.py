@@ -18,7 +18,7 @@ from tallymq.txn.model.types import TopicClass
 RECORDED = frozenset(
     {
         *("name", "topic", "group", "queue", "node", "number", "by", "zone", "operator", "reason"),
-        *("shard_count", "replication_factor"),
+        *("shard_count", "replication_factor", "erasure_id"),
         *("servers", "topics", "groups"),
         *("server", "address", "protocol", "user", "tenant", "client_id"),
         *("queue_count", "retention_ms", "retention_bytes", "ordered_by_key", "priority", "dedup_window_ms"),

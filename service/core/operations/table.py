@@ -7,6 +7,7 @@ from tallymq.service.core.admin.access.audit import AuditAdmin, may_read_audit_l
 from tallymq.service.core.admin.access.tenants import TenantAdmin, may_describe_tenant, may_see_quotas
 from tallymq.service.core.admin.access.users import AccessAdmin, may_change_grants, may_see_permission
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin, may_manage_connections
+from tallymq.service.core.admin.cluster.erasure import ErasureAdmin
 from tallymq.service.core.admin.cluster.joining import JoinAdmin
 from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
@@ -249,6 +250,12 @@ OPERATIONS = Table({
                   may_manage_connections, retry=True),
         Operation("admin.connections.close_connections", ConnectionAdmin.close_connections, ANY_NODE,
                   may_manage_connections, audit=Audit()),
+    ),
+    ErasureAdmin: (
+        Operation("admin.erasure.erase_deleted", ErasureAdmin.erase_deleted, METADATA, change_nodes, retry=True,
+                  audit=Audit()),
+        Operation("admin.erasure.read_index", ErasureAdmin.read_index, SHARD, Servers.CERTIFIED, retry=True),
+        Operation("admin.erasure.erase_locally", ErasureAdmin.erase_locally, ANY_NODE, Servers.CERTIFIED, retry=True),
     ),
     NodeAdmin: (
         Operation("admin.nodes.get_cluster_status", NodeAdmin.get_cluster_status, ANY_NODE, describe_cluster,

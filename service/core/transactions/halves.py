@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from tallymq.service.core.host import Shard
+from tallymq.service.core.host import Shard, read_if_kept
 from tallymq.service.core.transactions.producers import CheckQueue
 from tallymq.txn.model.commands import ANY_PRINCIPAL
 from tallymq.txn.model.types import Participant, Role
@@ -48,7 +48,7 @@ def read_halves(
         half = Half(info.role, info.topic, info.instance, info.sequence, info.first_position, *decided)
         if info.reference.length <= record_bytes_max:
             record_bytes_max -= info.reference.length
-            half = replace(half, records=bytes(shard.read(info.reference)))
+            half = replace(half, records=bytes(read_if_kept(shard, info.reference)))
             if info.role is Role.COORDINATOR:
                 request_id, others = cross_shard.transaction_of(shard.view, shard.number, info)
                 half = replace(half, request_id=request_id, others=others)

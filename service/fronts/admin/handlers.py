@@ -21,6 +21,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.admin.access.audit import AuditAdmin, AuditFilter
 from tallymq.service.core.admin.access.tenants import TenantAdmin
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
+from tallymq.service.core.admin.cluster.erasure import ErasureAdmin
 from tallymq.service.core.admin.cluster.joining import JoinAdmin
 from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
@@ -420,6 +421,11 @@ class Admin(AccessHandlers):
             MembershipAdmin.transfer_shard, principal, request.shard, request.node, dry_run=request.dry_run
         )
         return pb.TransferShardReply(steps=map(replies.step, steps), leader=leader)
+
+    async def erase_deleted(self, request: pb.EraseDeletedRequest, principal: Principal) -> pb.EraseDeletedReply:
+        erasure = await self._call(ErasureAdmin.erase_deleted, principal, request.erasure_id)
+        nodes = [pb.NodeErasure(node=node, **vars(status)) for node, status in erasure.nodes.items()]
+        return pb.EraseDeletedReply(erasure_id=erasure.id, done=all(node.done for node in nodes), nodes=nodes)
 
     async def sync_shard_time(self, request: pb.SyncShardTimeRequest, principal: Principal) -> pb.SyncShardTimeReply:
         step_ms = await self._call(MembershipAdmin.sync_shard_time, principal, request.shard, request.caller_time_ms)

@@ -75,6 +75,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         free_bytes=report.free_bytes,
         free_bytes_min=report.free_bytes_min,
         log_bytes=report.log_bytes,
+        largest_topics=[pb.TopicSpace(**vars(each)) for each in report.largest_topics],
         refusal=report.write_error,
         open_to_anyone=report.is_open,
         certificates=[pb.CertificateStatus(shown_to=side, end_time_ms=end_ms) for side, end_ms in expiry.items()],

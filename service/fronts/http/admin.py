@@ -191,6 +191,7 @@ ADMIN_ROUTES = (
     _route("GET /v1/shards/{shard}", "GetShard"),
     _route("POST /v1/shards/{shard}/transfer", "TransferShard", ["node"]),
     _route("POST /v1/shards/{shard}/sync-time", "SyncShardTime"),
+    _route("POST /v1/cluster/erase", "EraseDeleted"),
     _route("POST /v1/cluster/resize", "ResizeCluster"),
     _route("POST /v1/nodes/{node}/drain", "DrainNode"),
     _route("POST /v1/nodes/{node}/undrain", "UndrainNode"),

@@ -23,6 +23,7 @@ from tallymq.service.auth.certificates import SHOWN_TO
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.admin.cluster.largest_topics import LargestTopics, TopicSpace
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
@@ -37,6 +38,8 @@ from tallymq.txn.queries.epoch import inherited_total
 LISTED_MAX = 1_000
 TEXT_BYTES_MAX = 1_024
 GROUPS_COUNTED_MAX = 1_000
+NEARLY_FULL_FACTOR = 2
+"""Health reports a disk as nearly full below this multiple of `free_bytes_min`."""
 SHARDS_AT_ONCE = 16
 """Shard reports built per event-loop iteration."""
 
@@ -132,6 +135,8 @@ class NodeReport:
     warnings: Warnings = Warnings()
     cpu_ms: int = 0
     disk: DiskStatus | None = None
+    largest_topics: Sequence[TopicSpace] = ()
+    """Empty unless the disk is nearly full."""
 
 
 @dataclass(frozen=True)
@@ -206,6 +211,7 @@ class NodeAdmin:
         self._can_sign = can_sign
         self._admits_anyone = is_public(settings) and not settings.client_certificate_required
         self._started_ns = time.monotonic_ns()
+        self._largest_topics = LargestTopics(cluster)
         self._counting = asyncio.Lock()
         self._dead_letters: Sequence[tuple[str, int]] = ()
 
@@ -234,8 +240,11 @@ class NodeAdmin:
         if report is not None and not self._authorizer.shows(principal, "cluster"):
             times = report.time_ms, report.uptime_ms
             report = NodeReport(report.version, *times, 0, 0, 0, "", {}, [], 0, 0, False, report.removed, False, [], [])
-        elif report is not None and with_dead_letters:
-            report = replace(report, dead_letters=await self._count_dead_letters())
+        elif report is not None:
+            if with_dead_letters:
+                report = replace(report, dead_letters=await self._count_dead_letters())
+            if report.write_error or report.free_bytes < NEARLY_FULL_FACTOR * report.free_bytes_min:
+                report = replace(report, largest_topics=await self._largest_topics.find())
         return found, report
 
     async def list_shards(self, principal: Principal, first_shard: int = 0, limit: int = 0) -> list[ShardReport]:

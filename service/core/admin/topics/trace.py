@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import cache
+from functools import cache, partial
 
 from tallymq.proto.broker_logic.trace import Trace, Tracer, check_trace
 from tallymq.proto.broker_logic.validation import check_name
@@ -11,7 +11,7 @@ from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principa
 from tallymq.service.core.admin.groups.replay import SCANS_MAX
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.host import Shard
+from tallymq.service.core.host import Shard, read_if_kept
 from tallymq.service.core.policy import Kind
 from tallymq.service.core.shares.pools import Pools
 
@@ -48,7 +48,7 @@ class TraceAdmin:
             return self._authorizer.allows(principal, action, Resource(kind, name))
 
         await self._cluster.catch_up(shard)
-        tracer = Tracer(lambda: shard.view, shard.read, trace, shows)
+        tracer = Tracer(lambda: shard.view, partial(read_if_kept, shard), trace, shows)
         async with self._scans.queue(principal.name):
             for _ in scan(tracer):
                 await self._cluster.query_slice.pause()

@@ -26,7 +26,7 @@ from tallymq.service.core.admin.transactions.timeline import Event, coordinator_
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
 from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
-from tallymq.service.core.host import Shard
+from tallymq.service.core.host import Shard, read_if_kept
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transaction_queries import decisions_of, halves_of, has_message, totals
 from tallymq.service.core.transactions.checks import Checks
@@ -130,7 +130,9 @@ class TransactionAdmin:
             transaction = None if info.half is None else Transaction(shard.number, info.half, info.record)
             record_batch = None
             if transaction is None or transaction.state is TransactionState.COMMITTED:
-                record_batch = cut(shard.read(info.reference), 1 << info.record)
+                if not (body := read_if_kept(shard, info.reference)):
+                    raise unknown
+                record_batch = cut(body, 1 << info.record)
             if transaction is not None:
                 await self._load_decisions([transaction])
             return StoredMessage(info.topic, info.queue, record_batch, transaction)

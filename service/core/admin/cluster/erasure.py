@@ -1,0 +1,100 @@
+"""Erase deleted messages from the files of all nodes. The leader of the metadata shard asks every node.
+
+An erasure is only an id. A node that does not know the id applies all that is committed by then, and erases. So a
+repeated call reports the progress, and takes in the nodes that were down or have restarted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from tallymq.proto.broker_logic.validation import check_text
+from tallymq.raftlog.maintenance.erasure import ErasureStatus
+from tallymq.service.core.access import Principal
+from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.current_change import current
+from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.host import Shard
+from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.txn.model.types import MACHINE_VERSION_15
+
+ID_BYTES_MAX = 64
+IDS_MAX = 64
+"""The erasures that a node remembers. Its latest run covers them all."""
+ANSWER_S_MAX = 3.0
+
+CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
+"""Returns the operations of a node, with a timeout (`Router.at`)."""
+
+
+@dataclass(frozen=True)
+class Erasure:
+    """An erasure, and the progress of each node."""
+
+    id: str
+    nodes: dict[str, ErasureStatus]
+
+
+class ErasureAdmin:
+    """The use case, and the calls between nodes that it makes."""
+
+    def __init__(self, cluster: Cluster, calls_at: CallsAt) -> None:
+        self._cluster = cluster
+        self._calls_at = calls_at
+        self._ids = deque[str](maxlen=IDS_MAX)
+
+    async def erase_deleted(self, principal: Principal, erasure_id: str = "") -> Erasure:
+        """Begin an erasure, or continue the one with this id."""
+        check_text(erasure_id, 0, ID_BYTES_MAX, "erasure_id")
+        # The list of nodes and shards must be current.
+        await self._cluster.catch_up(self._cluster.metadata)
+        require_support(self._cluster, self._cluster.metadata, MACHINE_VERSION_15)
+        erasure_id = erasure_id or secrets.token_hex(8)
+        found = await self._ask_nodes(erasure_id, [])
+        if None in found.values():
+            indexes = [await self._ask_leader(shard) for shard in self._cluster.shards.values()]
+            if (change := current.get()) is not None:
+                await change.before_local()
+            found = await self._ask_nodes(erasure_id, indexes)
+        return Erasure(erasure_id, {node: status or ErasureStatus() for node, status in found.items()})
+
+    async def read_index(self, shard: int) -> int:
+        """On a leader: return an index that includes every acknowledged deletion, and the version for erasures."""
+        led = self._cluster.shards.get(shard)
+        if led is None:
+            raise Refused(Error.METADATA_BEHIND, f"shard {shard}")
+        await require_version(self._cluster, led, MACHINE_VERSION_15)
+        await self._cluster.catch_up(led)
+        return led.applied_index
+
+    async def erase_locally(self, erasure_id: str, indexes: list[int]) -> ErasureStatus | None:
+        """Return this node's progress, or None for an unknown id. Given each shard's read index, begin it instead."""
+        eraser = self._cluster.host.eraser
+        if erasure_id not in self._ids:
+            if not indexes:
+                return None
+            self._ids.append(erasure_id)
+            eraser.request(indexes, lambda shard: self._cluster.holds(self._cluster.shards[shard]))
+        return eraser.progress()
+
+    async def _ask_leader(self, shard: Shard) -> int:
+        if not shard.leader:
+            raise self._cluster.not_leader(shard)
+        index: int = await self._calls_at(shard.leader, ANSWER_S_MAX)(ErasureAdmin.read_index, shard.number)
+        return index
+
+    async def _ask_nodes(self, erasure_id: str, indexes: list[int]) -> dict[str, ErasureStatus | None]:
+        async def ask(node: str) -> ErasureStatus | None:
+            status: ErasureStatus | None = ErasureStatus(waits_for="the node to answer")
+            with suppress(Refused):
+                status = await self._calls_at(node, ANSWER_S_MAX)(ErasureAdmin.erase_locally, erasure_id, indexes)
+            return status
+
+        nodes = sorted({self._cluster.node, *(each.node for each in self._cluster.nodes)})
+        return dict(zip(nodes, await asyncio.gather(*map(ask, nodes)), strict=True))
