@@ -53,8 +53,6 @@ LIVE_SHARE_SHORT = 0.5
 """Minimum `live_share_max` while the disk is filling up: one byte is written per byte freed."""
 LIVE_SHARE_BLOCKED = 0.9
 """Minimum `live_share_max` while work is blocked on space: nine bytes are written per byte freed."""
-ERASURE_SHARE = 4
-"""An erasure takes one segment at a time, or the budget divided by this, so that it does not make the disk full."""
 MARKED_ENTRY_BYTES_MIN = 512
 """Sparse copies gain little in a segment whose live entries are smaller than this on average."""
 
@@ -303,7 +301,7 @@ class Reclaiming:
         chosen = emptiest({each: usage for each, usage in later.items() if usage.is_worthwhile(share)}, budget)
         budget -= sum([used[number].live_bytes for number in chosen])
         to_erase = {each: usage for each, usage in used.items() if each < self.erase_before and each in marked}
-        erased = emptiest(to_erase, budget // ERASURE_SHARE) or emptiest(to_erase, budget)[:1]
+        erased = emptiest(to_erase, budget)
         self._lacks_space = bool(to_erase) and not erased and not self._held_bytes
         return chosen + erased
 

@@ -8,6 +8,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+BUDGET_SHARE = 4
+"""Only a single segment may take more than the budget divided by this. Copies would otherwise make a nearly full disk
+reject writes, or a full one reject more commands."""
+
 
 @dataclass(slots=True)
 class Usage:
@@ -34,10 +38,11 @@ class Usage:
 
 def emptiest(segments: Mapping[int, Usage], budget: int) -> list[int]:
     """Return as many segments as the budget allows, from the lowest live fraction up."""
-    chosen = []
+    chosen: list[int] = []
+    copied_bytes = 0
     for number, usage in sorted(segments.items(), key=lambda item: item[1].live_bytes / max(item[1].size_bytes, 1)):
-        if usage.live_bytes <= budget:
-            budget -= usage.live_bytes
+        if copied_bytes + usage.live_bytes <= (budget // BUDGET_SHARE if chosen else budget):
+            copied_bytes += usage.live_bytes
             chosen.append(number)
     return chosen
 

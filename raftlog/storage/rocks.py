@@ -167,10 +167,12 @@ class RocksStore:
     def compact(self, start: bytes, end: bytes) -> None:
         """Rewrite the files with keys in a range, without their deleted values. Blocks, and releases the GIL.
 
-        The old files remain until the `readers` that were open meanwhile are closed.
+        The old files remain until the `readers` that were open meanwhile are closed. `start` must not be in use.
         """
         options = CompactOptions()
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force())
+        # RocksDB skips a range without keys, which would look like a failure below.
+        self.write([(start, None)])
         self.flush()
         old = self._files_in(start, end)
         self._open().compact_range(start, end, options)

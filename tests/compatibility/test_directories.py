@@ -64,14 +64,18 @@ def consume(wire, group, topic):
 
 
 @pytest.mark.parametrize("archive", cases("*.data.tar.xz", in_ci=f"{FIRST_RELEASE}-three-nodes"))
+@pytest.mark.parametrize("is_erased", [False, pytest.param(True, marks=pytest.mark.soak)])
 @pytest.mark.long
-def test_years_later_everything_is_there_and_pending_work_completes(archive, tmp_path):
+def test_years_later_everything_is_there_and_pending_work_completes(archive, is_erased, tmp_path):
     cluster, notes = archives.unpack(archive, tmp_path)
     with cluster:
         archives.start(cluster)
         assert all(node.gauge("tallymq_log_start_read_bytes") > 0 for node in cluster.nodes)
         with Wire(cluster) as wire:
             check_lasting_state(wire, notes["lasting"])
+            if is_erased:
+                # This replaces every entry with a sparse copy.
+                Cli(cluster.addresses).repeat("cluster erase --yes", until=lambda _, printed: printed.get("done"))
             for phase in PHASES:
                 with Tally(cluster.url, group=phase) as tally:
                     for kind in REMAINING:

@@ -5,6 +5,7 @@ Call these functions only after all deletions have stopped.
 
 from collections.abc import Iterator, Sequence
 
+from tallymq.raftlog.errors import BodyDamaged, BodyRemoved
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import stage_key
 from tallymq.service.core.replica_queries import has_group_remnants
@@ -15,6 +16,7 @@ from tallymq.txn.model.draft import decode
 from tallymq.txn.model.state import GroupState
 from tallymq.txn.model.types import View
 from tallymq.txn.queries import lookup, quotas
+from tallymq.txn.queries.references import reference_pages
 from tests.simulator.handle import Handle
 from tests.simulator.node import Node
 from tests.support.reference_counts import count_all, wrong_usage
@@ -37,6 +39,17 @@ def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
         )
         for text in (*_of_queues(shard.number, shard.view, topics), *_of_groups(shard.view), *_of_bodies(shard.view)):
             yield f"{text} on shard {shard.number}"
+        yield from _removed_too_soon(shard)
+
+
+def _removed_too_soon(shard: Handle) -> Iterator[str]:
+    for reference in (reference for page in reference_pages(shard.view) for reference, records in page if records):
+        try:
+            shard._read(reference)
+        except BodyRemoved:
+            yield f"compaction has removed a live batch of entry {reference.index} on shard {shard.number}"
+        except BodyDamaged:
+            continue
 
 
 def replicas_left(leaders: Sequence[Node]) -> Iterator[str]:

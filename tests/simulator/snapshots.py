@@ -4,6 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from tallymq.raftlog.apply.state_format import SPARSE_LOG_FORMAT, raised_to
 from tallymq.raftlog.errors import Accepts
 from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.membership import VOTERS_MAX, node_of
@@ -31,6 +32,7 @@ IDLE_US_MAX = 60_000_000
 RECLAIM_US = (1_000_000, 5_000_000)
 KEPT_BYTES = 64 << 10
 SHORT_US = 10_000_000
+ERASURE_CHANCE = 0.1
 
 
 class NodeSnapshots:
@@ -51,6 +53,10 @@ class NodeSnapshots:
             node.handles[shard].on_damaged = partial(self._damaged, shard)
         self._reclaiming = Reclaiming(node.log, node.store, node.replicas, live_share_max, self._drop_prefix)
         self._reclaiming.kept_bytes = KEPT_BYTES
+        # Half of the clusters finish their upgrade, after which logs get gaps and sparse copies.
+        self._is_upgraded = node.world.random("sparse log").random() < 0.5
+        self._erasures = node.world.random(f"erasures {node.name} {node.life}")
+        self._is_erasing = False
 
     def _taken(self) -> Accepts | None:
         is_short = self._is_short_often and self._world.now_us // SHORT_US % 2 == 0
@@ -170,9 +176,22 @@ class NodeSnapshots:
         more = self._reclaiming.step()
         if more is None:
             node.log.flushes.remove(node.log.flushes.detach())
+            if self._is_upgraded:
+                self._erase_sometimes()
             self._plan_reclaim()
         else:
             self._after(1_000 if more else 50_000, self._reclaim)
+
+    def _erase_sometimes(self) -> None:
+        node = self._node
+        if raised := raised_to(node.store, SPARSE_LOG_FORMAT):
+            node.store.write(raised)
+        if self._is_erasing and not self._reclaiming.unerased_bytes:
+            self._is_erasing = False
+            self._world.note("erased", node.name)
+        elif not self._is_erasing and self._erasures.random() < ERASURE_CHANCE:
+            self._is_erasing = True
+            self._reclaiming.erase()
 
     def _drop_prefix(self, shard: int, index: int) -> None:
         """Drop a log prefix as the host does, keeping the entries that must follow a snapshot in progress."""

@@ -126,7 +126,7 @@ def test_segments_are_deleted_while_the_discard_record_waits_for_space() -> None
 def test_mostly_live_segments_stay_unless_space_is_short(dead_every: int, pressure: str) -> None:
     """Half-live segments are copied well before messages are rejected, and fuller ones once space is awaited."""
     needed = [index for index in range(1, COUNT + 1) if index % dead_every]
-    shard = OneShard(*needed, live_share_max=0.3)
+    shard = OneShard(*needed, live_share_max=0.2)
     assert shard.reclaim() == []
     assert shard.reclaiming.copier.copied_bytes == 0
     setattr(shard.reclaiming, pressure, True)

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from tallymq.raftlog.apply.state_format import JUMPS_FORMAT, SPARSE_LOG_FORMAT, format_of, format_pair
 from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.storage.keys import applied_key, encode_applied, state_key
 from tallymq.raftlog.storage.store import Pair
@@ -18,7 +19,8 @@ from tests.support.reclaim_machine import StoredState
 
 SEGMENT_BYTES = 16 * 1024
 COUNT = 40
-NEEDED = (2, 3, 17, 30)
+NEEDED = (1, 2, 3, 17, 30)
+"""The first segment is too full to be compacted alone, so gaps follow it."""
 TERM = 3
 
 
@@ -40,7 +42,7 @@ class Freeing:
     def give_back(self) -> int:
         """Run passes and flushes as a host does. Return the number of deleted segments."""
         states = {0: StoredState(self.store, 0)}
-        reclaiming = Reclaiming(self.log, self.store, states, 0.6, self._drop_prefix)
+        reclaiming = Reclaiming(self.log, self.store, states, 0.3, self._drop_prefix)
         gone = 0
         for _ in range(4):
             while (more := reclaiming.step()) is not None:
@@ -75,7 +77,7 @@ class Freeing:
             assert self.log.read_entry(0, index) == body(index)
             assert self.log.term_at(0, index) == TERM
         numbers = self.log.segments.numbers()
-        assert numbers == list(range(numbers[0], numbers[-1] + 1))
+        assert format_of(self.store) == SPARSE_LOG_FORMAT or numbers == list(range(numbers[0], numbers[-1] + 1))
 
     def interrupt(self, number: int, *, after: bool) -> None:
         """Crash before or after operation `number`. A number that is never reached causes no crash."""
@@ -94,9 +96,10 @@ class Freeing:
                 part.before = count
 
 
-def filled() -> tuple[MemoryDisk, CountingStore]:
+def filled(state_format: int) -> tuple[MemoryDisk, CountingStore]:
     """Return the disk and store of a node that has never compacted its log."""
     disk, store = MemoryDisk(), CountingStore()
+    store.write([format_pair(state_format)])
     log = open_log(disk, store, segment_bytes=SEGMENT_BYTES)
     log.append_hard_state(0, TERM, "node-b")
     for number in range(COUNT):
@@ -114,9 +117,9 @@ def filled() -> tuple[MemoryDisk, CountingStore]:
     return disk.killed(), CountingStore(store.pairs())
 
 
-def operations(*, after: bool) -> int:
+def operations(state_format: int, *, after: bool) -> int:
     """Return the number of operations at which compaction can crash."""
-    disk, store = filled()
+    disk, store = filled(state_format)
     node, count = Freeing(disk, store), 0
 
     def noting(operation: str) -> None:
@@ -129,16 +132,18 @@ def operations(*, after: bool) -> int:
         else:
             part.before = noting
     assert node.give_back() >= 5
+    assert (1 in node.log.segments) == (state_format == SPARSE_LOG_FORMAT)
     node.check()
     return count
 
 
 @pytest.mark.parametrize("after", [False, True], ids=["before", "after"])
 @pytest.mark.parametrize("power", [False, True], ids=["killed", "power cut"])
+@pytest.mark.parametrize("state_format", [SPARSE_LOG_FORMAT, JUMPS_FORMAT])
 @pytest.mark.sample(1, rest="long")
-def test_a_crash_at_every_step_of_compaction_loses_no_live_body(after: bool, power: bool) -> None:
-    disk, store = filled()
-    total = operations(after=after)
+def test_a_crash_at_every_step_of_compaction_loses_no_live_body(after: bool, power: bool, state_format: int) -> None:
+    disk, store = filled(state_format)
+    total = operations(state_format, after=after)
     assert total > 20
     for number in range(1, total + 1):
         node = Freeing(disk.killed(), CountingStore(store.pairs()), seed=number)

@@ -320,6 +320,7 @@ NODES = (
     Row("Admin.AddNode", cluster("administer"), lambda _: {"node": "node-4", **_DRY}),
     Row("Admin.RemoveNode", cluster("administer"), lambda _: {"node": "node-9", **_DRY}, "NOT_A_MEMBER"),
     Row("Admin.ReplaceNode", cluster("administer"), lambda _: {"node": "node-3", "by": "node-4", **_DRY}),
+    Row("Admin.EraseDeleted", cluster("administer"), lambda _: {"erasure_id": "the same"}),
     Row("Admin.SyncShardTime", cluster("administer"), lambda _: {"shard": 0}),
     Row("Admin.TransferShard", cluster("administer"), lambda _: {"shard": 0, "node": "node-1", **_DRY}),
     Row("Admin.ResizeCluster", cluster("administer"), lambda _: _DRY),

@@ -22,11 +22,15 @@ from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_15
+from tallymq.txn.mqtt import retained
+from tallymq.txn.queries import lookup
 
 ID_BYTES_MAX = 64
 IDS_MAX = 64
 """The erasures that a node remembers. Its latest run covers them all."""
+PAGE = 200
 ANSWER_S_MAX = 3.0
 
 CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
@@ -58,6 +62,7 @@ class ErasureAdmin:
         erasure_id = erasure_id or secrets.token_hex(8)
         found = await self._ask_nodes(erasure_id, [])
         if None in found.values():
+            await self._require_no_deletion()
             indexes = [await self._ask_leader(shard) for shard in self._cluster.shards.values()]
             if (change := current.get()) is not None:
                 await change.before_local()
@@ -82,6 +87,18 @@ class ErasureAdmin:
             self._ids.append(erasure_id)
             eraser.request(indexes, lambda shard: self._cluster.holds(self._cluster.shards[shard]))
         return eraser.progress()
+
+    async def _require_no_deletion(self) -> None:
+        """Raise Refused while a deleted topic still has messages, which an erasure would keep."""
+        view = self._cluster.metadata.view
+        after = ""
+        while topics := lookup.topics(view, after, PAGE):
+            if deleting := [topic.name for topic in topics if topic.deleting]:
+                raise Refused(Error.METADATA_BEHIND, f"topic {deleting[0]} is still being deleted")
+            after = topics[-1].name
+            await self._cluster.query_slice.pause()
+        if retained.deleted_topic(reading(view)):
+            raise Refused(Error.METADATA_BEHIND, "the retained messages of a topic are still being deleted")
 
     async def _ask_leader(self, shard: Shard) -> int:
         if not shard.leader:

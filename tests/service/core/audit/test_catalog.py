@@ -16,6 +16,7 @@ CHANGES = {
     *("begin_backup", "confirm_backup", "end_backup"),
     *("add_node", "remove_node", "replace_node", "transfer_shard", "sync_shard_time", "cancel_operation", "join"),
     "close_connections",
+    "erase_deleted",
     *("create_mirror", "delete_mirror"),
     *("delete_mqtt_session", "delete_retained_message"),
     *("create_webhook", "update_webhook", "delete_webhook"),
