@@ -52,7 +52,7 @@ def test_deleting_a_flood_behind_older_messages_lets_writes_resume(cluster, othe
     assert "Its largest topics: junk, " in findings_of(health)
     assert "group reports holds" in findings_of(health)
     assert "tallymqd recover" not in findings_of(health)
-    print(health,cli.call(*"topic update junk --pause --yes".split()),[os.statvfs(n.data) for n in cluster.nodes])
+    cli.run("topic update junk --pause --yes")
     cli.run("topic delete junk --yes")
     cli.run("message publish orders last")
     wait_for("the space", lambda: all(node.gauge("tallymq_log_bytes") < 100 * MIB for node in cluster.nodes))

@@ -987,7 +987,8 @@ class EnsureQueue(BaseCommand, frozen=True, tag=14):
     grown_count: int = 0
     groups: tuple[str, ...] = ()
 
-    adds_data = True
+    # It carries a pause or a shorter retention to the queues. A full disk already rejects CreateTopic.
+    frees_space = True
 
 
 class DropQueue(BaseCommand, frozen=True, tag=15):
