@@ -12,8 +12,8 @@ FREE_SPACE = (
 
 
 def is_full(report: admin.NodeReport) -> bool:
-    """Return whether a node rejects writes for lack of space. Every release names this setting in that error."""
-    return "free_bytes_min" in report.refusal
+    """Return whether a node rejects writes for lack of space. Every release has these words in that error."""
+    return "is nearly full" in report.refusal
 
 
 def contents(report: admin.NodeReport) -> str:

@@ -82,5 +82,5 @@ def test_retained_messages_and_decided_transactions_are_erased_and_lookups_repor
                 tally.admin.get_message(committed.id)
             cli.run("transaction show", committed.id)
             cli.run("topic create home --queues 1")
-            assert not tally.admin.trace_message("k").unchecked
+            assert tally.admin.trace_message("k").is_complete
         assert "damaged" not in node.log.read_text()

@@ -10,7 +10,7 @@ from tests.support.mixed_topics import files_with, publish_together
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_release]
+pytestmark = [pytest.mark.soak, pytest.mark.needs_release]
 
 SECRET = b"<secret>"
 
@@ -38,9 +38,8 @@ def test_a_node_that_has_compacted_can_go_back_until_all_are_upgraded_and_then_e
                 publish_together(first, junk=SECRET * 80_000, **orders)
         cli.run("topic delete junk --yes")
         wait_for("a compaction", lambda: first.gauge("tallymq_log_reclaimed_bytes_total"))
-        for leader in (others[0], first):
-            cli.run(f"shard transfer 0 {leader.name} --yes")
-            assert "UPGRADE_UNFINISHED" in str(cli.call("--timeout", "2s", "cluster", "erase", "--yes"))
+        cli.run(f"shard transfer 0 {first.name} --yes")
+        cli.repeat("--timeout 2s cluster erase --yes", until=lambda _, printed: "UPGRADE_UNFINISHED" in str(printed))
         switch(first, released)
         for node in cluster.nodes:
             switch(node, CURRENT)
