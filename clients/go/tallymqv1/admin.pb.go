@@ -7347,7 +7347,7 @@ func (x *EraseDeletedReply) GetNodes() []*NodeErasure {
 // One node's part of an erasure.
 type NodeErasure struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The node. [name]
+	// The node. [name, 1 to 255 bytes]
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// Whether it has rewritten its files, and deleted the old ones.
 	Done bool `protobuf:"varint,2,opt,name=done,proto3" json:"done,omitempty"`
@@ -12217,7 +12217,7 @@ func (x *NodeReport) GetLargestTopics() []*TopicSpace {
 // What a topic stores on one node, and what keeps it there.
 type TopicSpace struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The topic. [name]
+	// The topic. [name, 1 to 255 bytes]
 	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
 	// The size of its messages. [bytes, 0 to 2^63 - 1]
 	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
