@@ -477,6 +477,19 @@ def test_a_lost_majority_points_to_recover() -> None:
     assert "`tallymqd recover`" in finding.action
 
 
+def test_full_disks_are_reported_with_what_fills_them_and_need_no_recovery() -> None:
+    whole = well()
+    silence(whole, "n3")
+    refuses(whole)
+    whole.answers[1].report.largest_topics.add(
+        topic="junk", size_bytes=1 << 30, slowest_group="g", unfinished=5, delayed=2
+    )
+    text = " ".join(each.message + each.action for each in examine(whole, {}, NOW_MS).findings)
+    assert "junk, 1.0 GiB (no time limit, group g holds 5 messages, 2 delayed)" in text
+    assert "because disks are full" in text
+    assert "tallymqd recover" not in text
+
+
 @pytest.mark.parametrize(("ahead_ms", "side"), [(DAY_MS, "ahead of"), (-DAY_MS, "behind")])
 def test_a_shard_whose_time_is_off_is_named_with_the_remedy(ahead_ms: int, side: str) -> None:
     whole = well()

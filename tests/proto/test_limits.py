@@ -36,7 +36,7 @@ from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
 from tallymq.service.config import settings
 from tallymq.service.core import errors
 from tallymq.service.core.admin.access import users as access
-from tallymq.service.core.admin.cluster import connections, joining, monitoring
+from tallymq.service.core.admin.cluster import connections, erasure, joining, monitoring
 from tallymq.service.core.admin.transactions import handlers as transactions
 from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.core.consume import subscription
@@ -190,9 +190,9 @@ def test_a_field_states_its_unit_and_its_limits(name: str) -> None:
     else:
         assert 0 <= each.low <= each.high <= FRAME_BYTES_MAX
     promised = unit_by_name(field.descriptor.name)
-    assert promised in (None, each.unit) or name.endswith((".request_id", ".key_id", ".topic_id", ".client_id")), (
-        f"{name} is called as {promised} and says {each.unit}"
-    )
+    assert promised in (None, each.unit) or name.endswith(
+        (".request_id", ".key_id", ".topic_id", ".client_id", ".erasure_id")
+    ), f"{name} is called as {promised} and says {each.unit}"
 
 
 @for_each(LISTS)
@@ -243,6 +243,7 @@ KEYED = ("CreateUser", "AddUserKey", "SetAuthMode")
 OF_WEBHOOKS = ("CreateWebhookRequest", "UpdateWebhookRequest")
 OF_PRINCIPALS = ("DeleteUser", "SuspendUser", "ResumeUser", "GetUser", "AddGrants", "RemoveGrants", "GetPermission")
 LENGTH_MAX = {
+    "EraseDeletedRequest.erasure_id": erasure.ID_BYTES_MAX,
     **{f"{each}Request.key_id": len(generate_key()[0]) for each in (*KEYED, "DeleteUserKey")},
     **{f"{each}Request.secret_sha256": 2 * access.DIGEST_BYTES for each in KEYED},
     **{f"{each}Request.secret": access.SECRET_BYTES_MAX for each in ("CreateUser", "AddUserKey")},

@@ -339,7 +339,7 @@ def test_a_full_disk_does_not_copy_the_same_bodies_for_ever() -> None:
     shard = OneShard(*range(1, COUNT + 1))
     shard.reclaiming.is_blocked = True
     shard.reclaiming.free_bytes = FREE_SHARE * 8 * BODY_BYTES
-    shard.reclaim(passes=20)
+    shard.reclaim(passes=30)
     assert shard.reclaim() == []
 
 

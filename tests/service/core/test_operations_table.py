@@ -84,6 +84,8 @@ ARGUMENTS = {
 }
 """By annotation. Any other argument is a collection."""
 FOR_SERVERS = {
+    "admin.erasure.read_index": Servers.CERTIFIED,
+    "admin.erasure.erase_locally": Servers.CERTIFIED,
     **dict.fromkeys(("mqtt.poll", "mqtt.save_session", "mqtt.close_session"), Servers.ALL),
     **dict.fromkeys(("verifier.verify", "admin.webhooks.assigner.heartbeat"), Servers.CERTIFIED),
 }
@@ -150,6 +152,7 @@ async def test_every_operation_is_authorized_before_it_validates_or_acts(instant
     assert {name for name, action in actions.items() if action is Action.FORCE_DECISION} == {"decide_transaction"}
     assert {name for name, action in actions.items() if action is Action.CHANGE_NODES} == {
         "add_node", "remove_node", "replace_node", "transfer_shard", "sync_shard_time", "cancel_operation",
+        "erase_deleted",
         "resize_cluster", "drain_node", "undrain_node",
     }  # fmt: skip
 
