@@ -60,6 +60,13 @@ class ShardExport:
         """Yield the indexes in (`after`, `until`] whose bodies the state refers to, in order."""
         return body_indexes(self._view, after, until)
 
+    def sparse_identity(self, index: int) -> bytes:
+        """Return b"" for a whole entry. A sparse copy is identified by its location and its segment's random salt."""
+        stored = self._reader.get(location_key(self.shard, index))
+        if stored is None or (location := decode_location(stored)).start != SPARSE_START:
+            return b""
+        return stored + self._log.segments.salt(location.segment).to_bytes(8, "big")
+
     def body(self, index: int) -> Body:
         """Return a verified body. Raises BodyDamaged."""
         if stored := self._reader.get(location_key(self.shard, index)):

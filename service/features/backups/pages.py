@@ -66,17 +66,23 @@ class PageReader:
         return Page(data, last_index=last)
 
     async def fingerprint(self, after: int, until: int) -> Page:
-        """Return a digest that identifies the bodies in (`after`, `until`], reading only the last of them.
+        """Return a digest that identifies the bodies in (`after`, `until`], reading only the last whole one.
 
         An entry holds its timestamp and its producers' random IDs. Two logs that share one therefore have a common
-        origin, and by Raft's log matching they share all earlier entries too.
+        origin, and by Raft's log matching they share all earlier entries too. Sparse copies of one entry may
+        differ, and a restored cluster may need batches that a later backup lacks, so each is identified by itself.
         """
-        digest, index = hashlib.sha256(), 0
+        digest = hashlib.sha256()
+        last_whole = 0
         for index in self._export.body_indexes(after, until):
             digest.update(index.to_bytes(8, "big"))
+            if identity := self._export.sparse_identity(index):
+                digest.update(identity)
+            else:
+                last_whole = index
             if self._worked_s() >= SLICE_S:
                 await self._rest()
-        digest.update(self._body(index) if index else b"")
+        digest.update(self._body(last_whole) if last_whole else b"")
         return Page(digest.digest())
 
     def _body(self, index: int) -> bytes:

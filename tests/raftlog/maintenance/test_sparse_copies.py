@@ -14,6 +14,7 @@ from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.wal.records import HEADER_BYTES
 from tallymq.raftlog.wal.segments import segment_name
 from tallymq.raftlog.wal.sparse import SPARSE_START, make_sparse, read_span, reader_of
+from tallymq.service.features.backups.pages import PageReader
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model import commands as c
 from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15, Identity
@@ -200,6 +201,22 @@ def test_a_backup_in_progress_keeps_its_bodies_and_the_erasure_waits_for_it(pair
     assert [JUNK in export.body(index).data for index in export.body_indexes(0, export.index)] == [True] * 12
     export.close()
     assert not run_passes(pair.a, compaction).unerased_bytes
+
+
+async def test_a_backup_does_not_reuse_a_chunk_whose_sparse_copies_have_other_batches(pair):
+    """Node "b" is like a cluster that was restored to before the deletion."""
+
+    async def fingerprint(node):
+        return await PageReader(ShardExport(node.store, node.log, SHARD), pytest.fail).fingerprint(0, 100)
+
+    for node in pair.nodes.values():
+        flood(node, 1)
+        node.do(c.Publish(identity(node), "producers", "", (batch_of(b"last"),)), b"last")
+    assert await fingerprint(pair.a) == await fingerprint(pair.b)
+    trim_junk(pair.a)
+    for node in pair.nodes.values():
+        erase(node)
+    assert await fingerprint(pair.a) == await fingerprint(pair.a) != await fingerprint(pair.b)
 
 
 def test_a_snapshot_carries_sparse_copies(pair):
