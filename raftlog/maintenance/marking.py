@@ -19,10 +19,9 @@ from dataclasses import dataclass, field
 
 from tallymq.raftlog.errors import TooManyTombstones
 from tallymq.raftlog.maintenance.entry_locations import State, read_pages
-from tallymq.raftlog.snapshot.export import TOMBSTONES_MAX
-from tallymq.raftlog.snapshot.source import SnapshotView
 from tallymq.raftlog.storage.keys import state_range_end
 from tallymq.raftlog.storage.locations import Location
+from tallymq.raftlog.storage.snapshot_view import SnapshotView
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.records import HEADER_BYTES
@@ -33,6 +32,8 @@ from tallymq.txn.queries.references import PAGE, reference_count, reference_page
 
 REFERENCES_MAX = 1 << 20
 """Most references that one scan tracks, unless a single segment has more. Most take 8 bytes."""
+TOMBSTONES_MAX = 500_000
+"""Most consecutive tombstones skipped at once, which blocks the event loop for about 80 ms."""
 
 _SPAN_BASE = 1 << 32
 

@@ -12,9 +12,10 @@ from contextlib import suppress
 from tallymq.proto.backup_records import Body
 from tallymq.raftlog.apply.state_format import format_of
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.snapshot.source import INDEXES_READ, SnapshotView
+from tallymq.raftlog.snapshot.source import INDEXES_READ
 from tallymq.raftlog.storage.keys import applied_key, decode_applied, decode_stamped, location_key, state_range_end
 from tallymq.raftlog.storage.locations import Location, decode_location
+from tallymq.raftlog.storage.snapshot_view import SnapshotView
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.sparse import SPARSE_START

@@ -34,9 +34,10 @@ from tallymq.raftlog.snapshot.messages import (
 )
 from tallymq.raftlog.snapshot.repair import Repair
 from tallymq.raftlog.snapshot.settings import NEVER_MS, Parts, SnapshotSettings
-from tallymq.raftlog.snapshot.source import PAIRS_MAX, PAIRS_READ, Digest, SnapshotView
+from tallymq.raftlog.snapshot.source import PAIRS_MAX, PAIRS_READ, Digest
 from tallymq.raftlog.snapshot.stage import Stage, encode_stage, load_stage, sweep
 from tallymq.raftlog.storage.keys import applied_key, encode_applied, stage_key, state_key
+from tallymq.raftlog.storage.snapshot_view import SnapshotView
 from tallymq.raftlog.storage.store import Pair
 from tallymq.raftlog.wal.payloads import Base
 

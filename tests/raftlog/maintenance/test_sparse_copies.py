@@ -107,12 +107,13 @@ def test_an_erasure_covers_the_newest_segment_and_the_tail_that_is_kept_for_foll
 
 
 @pytest.mark.parametrize("limit", [(mark_schedule, "ENTRIES_MAX"), (marking, "REFERENCES_MAX")])
-@pytest.mark.parametrize("passes_before", range(4, 8))
-def test_an_erasure_takes_many_scans_and_drops_the_marks_from_before_it(pair, monkeypatch, limit, passes_before):
+def test_an_erasure_takes_many_scans_and_drops_the_marks_from_before_it(pair, monkeypatch, limit):
     monkeypatch.setattr(*limit, 1)
-    monkeypatch.setattr(mark_schedule, "SLICES_MIN", 1)
+    # The first scan pauses after it has read the references.
+    monkeypatch.setattr(mark_schedule, "SLICES_MIN", 3)
     orders = flood(pair.a)
-    compaction = run_passes(pair.a, compaction_of(pair.a), passes_before)
+    compaction = run_passes(pair.a, compaction_of(pair.a), 3)
+    assert compaction.has_work
     trim_junk(pair.a)
     compaction.erase()
     assert not run_passes(pair.a, compaction, 40).unerased_bytes
