@@ -1265,6 +1265,24 @@ class CloseConnectionsReply(_message.Message):
     missing_servers: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, count: _Optional[int] = ..., missing_servers: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class TopicSpace(_message.Message):
+    __slots__ = ("topic", "size_bytes", "retention_ms", "delayed", "in_doubt", "slowest_group", "unfinished")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
+    RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
+    DELAYED_FIELD_NUMBER: _ClassVar[int]
+    IN_DOUBT_FIELD_NUMBER: _ClassVar[int]
+    SLOWEST_GROUP_FIELD_NUMBER: _ClassVar[int]
+    UNFINISHED_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    size_bytes: int
+    retention_ms: int
+    delayed: int
+    in_doubt: int
+    slowest_group: str
+    unfinished: int
+    def __init__(self, topic: _Optional[str] = ..., size_bytes: _Optional[int] = ..., retention_ms: _Optional[int] = ..., delayed: _Optional[int] = ..., in_doubt: _Optional[int] = ..., slowest_group: _Optional[str] = ..., unfinished: _Optional[int] = ...) -> None: ...
+
 class EraseDeletedRequest(_message.Message):
     __slots__ = ("erasure_id",)
     ERASURE_ID_FIELD_NUMBER: _ClassVar[int]
@@ -2014,7 +2032,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "stalled_replicas", "blocked_keys", "handler_conflicts", "largest_topics")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2039,10 +2057,10 @@ class NodeReport(_message.Message):
     DISK_FULL_MS_FIELD_NUMBER: _ClassVar[int]
     CPU_MS_FIELD_NUMBER: _ClassVar[int]
     DISK_FIELD_NUMBER: _ClassVar[int]
+    LARGEST_TOPICS_FIELD_NUMBER: _ClassVar[int]
     STALLED_REPLICAS_FIELD_NUMBER: _ClassVar[int]
     BLOCKED_KEYS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
-    LARGEST_TOPICS_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -2067,29 +2085,11 @@ class NodeReport(_message.Message):
     disk_full_ms: int
     cpu_ms: int
     disk: DiskStatus
+    largest_topics: _containers.RepeatedCompositeFieldContainer[TopicSpace]
     stalled_replicas: _containers.RepeatedCompositeFieldContainer[StalledReplica]
     blocked_keys: _containers.RepeatedCompositeFieldContainer[BlockedKey]
     handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
-    largest_topics: _containers.RepeatedCompositeFieldContainer[TopicSpace]
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ...) -> None: ...
-
-class TopicSpace(_message.Message):
-    __slots__ = ("topic", "size_bytes", "retention_ms", "delayed", "in_doubt", "slowest_group", "unfinished")
-    TOPIC_FIELD_NUMBER: _ClassVar[int]
-    SIZE_BYTES_FIELD_NUMBER: _ClassVar[int]
-    RETENTION_MS_FIELD_NUMBER: _ClassVar[int]
-    DELAYED_FIELD_NUMBER: _ClassVar[int]
-    IN_DOUBT_FIELD_NUMBER: _ClassVar[int]
-    SLOWEST_GROUP_FIELD_NUMBER: _ClassVar[int]
-    UNFINISHED_FIELD_NUMBER: _ClassVar[int]
-    topic: str
-    size_bytes: int
-    retention_ms: int
-    delayed: int
-    in_doubt: int
-    slowest_group: str
-    unfinished: int
-    def __init__(self, topic: _Optional[str] = ..., size_bytes: _Optional[int] = ..., retention_ms: _Optional[int] = ..., delayed: _Optional[int] = ..., in_doubt: _Optional[int] = ..., slowest_group: _Optional[str] = ..., unfinished: _Optional[int] = ...) -> None: ...
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "pending_sync_ms", "syncs")

@@ -7233,6 +7233,106 @@ func (x *CloseConnectionsReply) GetMissingServers() []string {
 	return nil
 }
 
+// What a topic stores on one node, and what keeps it there.
+type TopicSpace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The size of its messages. [bytes, 0 to 2^63 - 1]
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Its retention; 0 = no time limit. [ms, 0 to 2^63 - 1]
+	RetentionMs uint64 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
+	// Messages that are not due yet. [messages, 0 to 2^63 - 1]
+	Delayed uint64 `protobuf:"varint,4,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	// Half messages in doubt. [messages, 0 to 2^63 - 1]
+	InDoubt uint64 `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
+	// The group that holds the most messages; empty = no group holds any. [text, 0 to 512 bytes]
+	SlowestGroup string `protobuf:"bytes,6,opt,name=slowest_group,json=slowestGroup,proto3" json:"slowest_group,omitempty"`
+	// The messages that it holds. [messages, 0 to 2^63 - 1]
+	Unfinished    uint64 `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSpace) Reset() {
+	*x = TopicSpace{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSpace) ProtoMessage() {}
+
+func (x *TopicSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
+func (*TopicSpace) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+}
+
+func (x *TopicSpace) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetRetentionMs() uint64 {
+	if x != nil {
+		return x.RetentionMs
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetDelayed() uint64 {
+	if x != nil {
+		return x.Delayed
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetInDoubt() uint64 {
+	if x != nil {
+		return x.InDoubt
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetSlowestGroup() string {
+	if x != nil {
+		return x.SlowestGroup
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetUnfinished() uint64 {
+	if x != nil {
+		return x.Unfinished
+	}
+	return 0
+}
+
 // Has every node remove the bodies of the messages deleted so far from its files, in the background.
 type EraseDeletedRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -7245,7 +7345,7 @@ type EraseDeletedRequest struct {
 
 func (x *EraseDeletedRequest) Reset() {
 	*x = EraseDeletedRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7257,7 +7357,7 @@ func (x *EraseDeletedRequest) String() string {
 func (*EraseDeletedRequest) ProtoMessage() {}
 
 func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7270,7 +7370,7 @@ func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedRequest.ProtoReflect.Descriptor instead.
 func (*EraseDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *EraseDeletedRequest) GetErasureId() string {
@@ -7295,7 +7395,7 @@ type EraseDeletedReply struct {
 
 func (x *EraseDeletedReply) Reset() {
 	*x = EraseDeletedReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7307,7 +7407,7 @@ func (x *EraseDeletedReply) String() string {
 func (*EraseDeletedReply) ProtoMessage() {}
 
 func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7320,7 +7420,7 @@ func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedReply.ProtoReflect.Descriptor instead.
 func (*EraseDeletedReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *EraseDeletedReply) GetErasureId() string {
@@ -7364,7 +7464,7 @@ type NodeErasure struct {
 
 func (x *NodeErasure) Reset() {
 	*x = NodeErasure{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7376,7 +7476,7 @@ func (x *NodeErasure) String() string {
 func (*NodeErasure) ProtoMessage() {}
 
 func (x *NodeErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7389,7 +7489,7 @@ func (x *NodeErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
 func (*NodeErasure) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *NodeErasure) GetNode() string {
@@ -7453,7 +7553,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7465,7 +7565,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7478,7 +7578,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -7550,7 +7650,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7562,7 +7662,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7575,7 +7675,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -7627,7 +7727,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7639,7 +7739,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7652,7 +7752,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -7758,7 +7858,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7770,7 +7870,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7783,7 +7883,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -7808,7 +7908,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7820,7 +7920,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7833,7 +7933,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -7889,7 +7989,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7901,7 +8001,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7914,7 +8014,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -8019,7 +8119,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8031,7 +8131,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8044,7 +8144,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -8126,7 +8226,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8138,7 +8238,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8151,7 +8251,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -8222,7 +8322,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8234,7 +8334,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8247,7 +8347,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -8296,7 +8396,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8308,7 +8408,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8321,7 +8421,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -8344,7 +8444,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8356,7 +8456,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8369,7 +8469,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -8397,7 +8497,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8409,7 +8509,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8422,7 +8522,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -8443,7 +8543,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8455,7 +8555,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8468,7 +8568,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -8495,7 +8595,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8507,7 +8607,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8520,7 +8620,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -8562,7 +8662,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8574,7 +8674,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8587,7 +8687,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -8620,7 +8720,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8632,7 +8732,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8645,7 +8745,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Mirror) GetName() string {
@@ -8718,7 +8818,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8730,7 +8830,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8743,7 +8843,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -8813,7 +8913,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8825,7 +8925,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8838,7 +8938,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -8908,7 +9008,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8920,7 +9020,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8933,7 +9033,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -8954,7 +9054,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8966,7 +9066,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8979,7 +9079,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -8998,7 +9098,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9010,7 +9110,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9023,7 +9123,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 // The mirrors.
@@ -9037,7 +9137,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9049,7 +9149,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9062,7 +9162,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -9083,7 +9183,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9095,7 +9195,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9108,7 +9208,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -9127,7 +9227,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9139,7 +9239,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9152,7 +9252,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -9168,7 +9268,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9180,7 +9280,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9193,7 +9293,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -9231,7 +9331,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9243,7 +9343,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9256,7 +9356,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -9320,7 +9420,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9332,7 +9432,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9345,7 +9445,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -9404,7 +9504,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9416,7 +9516,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9429,7 +9529,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -9491,7 +9591,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9503,7 +9603,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9516,7 +9616,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -9564,7 +9664,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9576,7 +9676,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9589,7 +9689,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -9635,7 +9735,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9647,7 +9747,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9660,7 +9760,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -9701,7 +9801,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9713,7 +9813,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9726,7 +9826,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -9780,7 +9880,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9792,7 +9892,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9805,7 +9905,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -9896,7 +9996,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9908,7 +10008,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9921,7 +10021,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Webhook) GetName() string {
@@ -10058,7 +10158,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10070,7 +10170,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10083,7 +10183,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -10179,7 +10279,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10191,7 +10291,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10204,7 +10304,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -10269,7 +10369,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10281,7 +10381,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10294,7 +10394,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -10322,7 +10422,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10334,7 +10434,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10347,7 +10447,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -10370,7 +10470,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10382,7 +10482,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10395,7 +10495,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -10421,7 +10521,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10433,7 +10533,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10446,7 +10546,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -10458,7 +10558,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10470,7 +10570,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10483,7 +10583,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 // The webhooks.
@@ -10497,7 +10597,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10509,7 +10609,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10522,7 +10622,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -10557,7 +10657,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10569,7 +10669,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10582,7 +10682,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -10649,7 +10749,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10661,7 +10761,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10674,7 +10774,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Account) GetName() string {
@@ -10711,7 +10811,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10723,7 +10823,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10736,7 +10836,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10764,7 +10864,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10776,7 +10876,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10789,7 +10889,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -10812,7 +10912,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10824,7 +10924,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10837,7 +10937,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -10865,7 +10965,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10877,7 +10977,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10890,7 +10990,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -10911,7 +11011,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10923,7 +11023,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10936,7 +11036,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -10955,7 +11055,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10967,7 +11067,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10980,7 +11080,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 // Lists the tenants that the caller may see.
@@ -10992,7 +11092,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11004,7 +11104,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11017,7 +11117,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 // The tenants.
@@ -11031,7 +11131,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11043,7 +11143,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11056,7 +11156,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -11077,7 +11177,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11089,7 +11189,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11102,7 +11202,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -11127,7 +11227,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11139,7 +11239,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11152,7 +11252,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -11189,7 +11289,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11201,7 +11301,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11214,7 +11314,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -11242,7 +11342,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11254,7 +11354,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11267,7 +11367,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -11288,7 +11388,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11300,7 +11400,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11313,7 +11413,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -11334,7 +11434,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11346,7 +11446,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11359,7 +11459,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -11378,7 +11478,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11390,7 +11490,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11403,7 +11503,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 // The cluster as the responding node sees it.
@@ -11425,7 +11525,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11437,7 +11537,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11450,7 +11550,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -11511,7 +11611,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11523,7 +11623,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11536,7 +11636,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -11613,7 +11713,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11625,7 +11725,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11638,7 +11738,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -11706,7 +11806,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11718,7 +11818,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11731,7 +11831,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -11749,7 +11849,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11761,7 +11861,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11774,7 +11874,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -11812,7 +11912,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11824,7 +11924,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11837,7 +11937,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -11869,7 +11969,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11881,7 +11981,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11894,7 +11994,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -11973,6 +12073,8 @@ type NodeReport struct {
 	CpuMs uint64 `protobuf:"varint,23,opt,name=cpu_ms,json=cpuMs,proto3" json:"cpu_ms,omitempty"`
 	// How long its disk takes to sync. Absent before 0.4.0.
 	Disk *DiskStatus `protobuf:"bytes,24,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Only if its disk is nearly full: the topics that take the most space there, largest first. [0 to 3 elements]
+	LargestTopics []*TopicSpace `protobuf:"bytes,30,rep,name=largest_topics,json=largestTopics,proto3" json:"largest_topics,omitempty"`
 	// Its own replicas, and the voters of the shards that it leads, that have entries to store or apply and make no
 	// progress, longest first. [0 to 100 elements]
 	StalledReplicas []*StalledReplica `protobuf:"bytes,25,rep,name=stalled_replicas,json=stalledReplicas,proto3" json:"stalled_replicas,omitempty"`
@@ -11982,15 +12084,13 @@ type NodeReport struct {
 	// Only from the leader of shard 0: the groups in which different handlers consume one topic, longest first.
 	// [0 to 100 elements]
 	HandlerConflicts []*HandlerConflict `protobuf:"bytes,27,rep,name=handler_conflicts,json=handlerConflicts,proto3" json:"handler_conflicts,omitempty"`
-	// Only if its disk is nearly full: the topics that take the most space there, largest first. [0 to 3 elements]
-	LargestTopics []*TopicSpace `protobuf:"bytes,30,rep,name=largest_topics,json=largestTopics,proto3" json:"largest_topics,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12002,7 +12102,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12015,7 +12115,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -12186,6 +12286,13 @@ func (x *NodeReport) GetDisk() *DiskStatus {
 	return nil
 }
 
+func (x *NodeReport) GetLargestTopics() []*TopicSpace {
+	if x != nil {
+		return x.LargestTopics
+	}
+	return nil
+}
+
 func (x *NodeReport) GetStalledReplicas() []*StalledReplica {
 	if x != nil {
 		return x.StalledReplicas
@@ -12205,113 +12312,6 @@ func (x *NodeReport) GetHandlerConflicts() []*HandlerConflict {
 		return x.HandlerConflicts
 	}
 	return nil
-}
-
-func (x *NodeReport) GetLargestTopics() []*TopicSpace {
-	if x != nil {
-		return x.LargestTopics
-	}
-	return nil
-}
-
-// What a topic stores on one node, and what keeps it there.
-type TopicSpace struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The topic. [name, 1 to 255 bytes]
-	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
-	// The size of its messages. [bytes, 0 to 2^63 - 1]
-	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	// Its retention; 0 = no time limit. [ms, 0 to 2^63 - 1]
-	RetentionMs uint64 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
-	// Messages that are not due yet. [messages, 0 to 2^63 - 1]
-	Delayed uint64 `protobuf:"varint,4,opt,name=delayed,proto3" json:"delayed,omitempty"`
-	// Half messages in doubt. [messages, 0 to 2^63 - 1]
-	InDoubt uint64 `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
-	// The group that holds the most messages; empty = no group holds any. [text, 0 to 512 bytes]
-	SlowestGroup string `protobuf:"bytes,6,opt,name=slowest_group,json=slowestGroup,proto3" json:"slowest_group,omitempty"`
-	// The messages that it holds. [messages, 0 to 2^63 - 1]
-	Unfinished    uint64 `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *TopicSpace) Reset() {
-	*x = TopicSpace{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *TopicSpace) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*TopicSpace) ProtoMessage() {}
-
-func (x *TopicSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
-func (*TopicSpace) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
-}
-
-func (x *TopicSpace) GetTopic() string {
-	if x != nil {
-		return x.Topic
-	}
-	return ""
-}
-
-func (x *TopicSpace) GetSizeBytes() uint64 {
-	if x != nil {
-		return x.SizeBytes
-	}
-	return 0
-}
-
-func (x *TopicSpace) GetRetentionMs() uint64 {
-	if x != nil {
-		return x.RetentionMs
-	}
-	return 0
-}
-
-func (x *TopicSpace) GetDelayed() uint64 {
-	if x != nil {
-		return x.Delayed
-	}
-	return 0
-}
-
-func (x *TopicSpace) GetInDoubt() uint64 {
-	if x != nil {
-		return x.InDoubt
-	}
-	return 0
-}
-
-func (x *TopicSpace) GetSlowestGroup() string {
-	if x != nil {
-		return x.SlowestGroup
-	}
-	return ""
-}
-
-func (x *TopicSpace) GetUnfinished() uint64 {
-	if x != nil {
-		return x.Unfinished
-	}
-	return 0
 }
 
 // The speed of a node's disk. An idle node syncs a block every few seconds to measure it.
@@ -18251,7 +18251,19 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\tclient_id\x18\x06 \x01(\tR\bclientId\"V\n" +
 	"\x15CloseConnectionsReply\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12'\n" +
-	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"4\n" +
+	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"\xde\x01\n" +
+	"\n" +
+	"TopicSpace\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
+	"\fretention_ms\x18\x03 \x01(\x04R\vretentionMs\x12\x18\n" +
+	"\adelayed\x18\x04 \x01(\x04R\adelayed\x12\x19\n" +
+	"\bin_doubt\x18\x05 \x01(\x04R\ainDoubt\x12#\n" +
+	"\rslowest_group\x18\x06 \x01(\tR\fslowestGroup\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\a \x01(\x04R\n" +
+	"unfinished\"4\n" +
 	"\x13EraseDeletedRequest\x12\x1d\n" +
 	"\n" +
 	"erasure_id\x18\x01 \x01(\tR\terasureId\"u\n" +
@@ -18624,24 +18636,12 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fdisk_full_ms\x18\x16 \x01(\x04H\x00R\n" +
 	"diskFullMs\x88\x01\x01\x12\x15\n" +
 	"\x06cpu_ms\x18\x17 \x01(\x04R\x05cpuMs\x12*\n" +
-	"\x04disk\x18\x18 \x01(\v2\x16.tallymq.v1.DiskStatusR\x04disk\x12E\n" +
+	"\x04disk\x18\x18 \x01(\v2\x16.tallymq.v1.DiskStatusR\x04disk\x12=\n" +
+	"\x0elargest_topics\x18\x1e \x03(\v2\x16.tallymq.v1.TopicSpaceR\rlargestTopics\x12E\n" +
 	"\x10stalled_replicas\x18\x19 \x03(\v2\x1a.tallymq.v1.StalledReplicaR\x0fstalledReplicas\x129\n" +
 	"\fblocked_keys\x18\x1a \x03(\v2\x16.tallymq.v1.BlockedKeyR\vblockedKeys\x12H\n" +
-	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflicts\x12=\n" +
-	"\x0elargest_topics\x18\x1e \x03(\v2\x16.tallymq.v1.TopicSpaceR\rlargestTopicsB\x0f\n" +
-	"\r_disk_full_ms\"\xde\x01\n" +
-	"\n" +
-	"TopicSpace\x12\x14\n" +
-	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
-	"\n" +
-	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
-	"\fretention_ms\x18\x03 \x01(\x04R\vretentionMs\x12\x18\n" +
-	"\adelayed\x18\x04 \x01(\x04R\adelayed\x12\x19\n" +
-	"\bin_doubt\x18\x05 \x01(\x04R\ainDoubt\x12#\n" +
-	"\rslowest_group\x18\x06 \x01(\tR\fslowestGroup\x12\x1e\n" +
-	"\n" +
-	"unfinished\x18\a \x01(\x04R\n" +
-	"unfinished\"c\n" +
+	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflictsB\x0f\n" +
+	"\r_disk_full_ms\"c\n" +
 	"\n" +
 	"DiskStatus\x12\x17\n" +
 	"\async_ms\x18\x01 \x01(\x04R\x06syncMs\x12&\n" +
@@ -19344,77 +19344,77 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*Connection)(nil),                    // 92: tallymq.v1.Connection
 	(*CloseConnectionsRequest)(nil),       // 93: tallymq.v1.CloseConnectionsRequest
 	(*CloseConnectionsReply)(nil),         // 94: tallymq.v1.CloseConnectionsReply
-	(*EraseDeletedRequest)(nil),           // 95: tallymq.v1.EraseDeletedRequest
-	(*EraseDeletedReply)(nil),             // 96: tallymq.v1.EraseDeletedReply
-	(*NodeErasure)(nil),                   // 97: tallymq.v1.NodeErasure
-	(*ListAuditRecordsRequest)(nil),       // 98: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 99: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 100: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 101: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 102: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 103: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 104: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 105: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 106: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 107: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 108: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 109: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 110: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 111: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 112: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 113: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 114: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 115: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 116: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 117: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 118: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 119: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 120: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 121: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 122: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 123: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 124: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 125: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 126: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 127: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 128: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 129: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 130: tallymq.v1.MirrorPage
-	(*Webhook)(nil),                       // 131: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 132: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 133: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 134: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 135: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 136: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 137: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 138: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 139: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 140: tallymq.v1.Quotas
-	(*Account)(nil),                       // 141: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 142: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 143: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 144: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 145: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 146: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 147: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 148: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 149: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 150: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 151: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 152: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 153: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 154: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 155: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 156: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 157: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 158: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 159: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 160: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 161: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 162: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 163: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 164: tallymq.v1.NodeReport
-	(*TopicSpace)(nil),                    // 165: tallymq.v1.TopicSpace
+	(*TopicSpace)(nil),                    // 95: tallymq.v1.TopicSpace
+	(*EraseDeletedRequest)(nil),           // 96: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 97: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 98: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 99: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 100: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 101: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 102: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 103: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 104: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 105: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 106: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 107: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 108: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 109: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 110: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 111: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 112: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 113: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 114: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 115: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 116: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 117: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 118: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 119: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 120: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 121: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 122: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 123: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 124: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 125: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 126: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 127: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 128: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 129: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 130: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 131: tallymq.v1.MirrorPage
+	(*Webhook)(nil),                       // 132: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 133: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 134: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 135: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 136: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 137: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 138: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 139: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 140: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 141: tallymq.v1.Quotas
+	(*Account)(nil),                       // 142: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 143: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 144: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 145: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 146: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 147: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 148: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 149: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 150: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 151: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 152: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 153: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 154: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 155: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 156: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 157: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 158: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 159: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 160: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 161: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 162: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 163: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 164: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 165: tallymq.v1.NodeReport
 	(*DiskStatus)(nil),                    // 166: tallymq.v1.DiskStatus
 	(*StalledReplica)(nil),                // 167: tallymq.v1.StalledReplica
 	(*BlockedKey)(nil),                    // 168: tallymq.v1.BlockedKey
@@ -19553,52 +19553,52 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	7,   // 44: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
 	253, // 45: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
 	253, // 46: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	103, // 47: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	104, // 47: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
 	252, // 48: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
 	79,  // 49: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
 	84,  // 50: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
 	89,  // 51: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
 	92,  // 52: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	97,  // 53: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
-	100, // 54: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	98,  // 53: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	101, // 54: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
 	254, // 55: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
 	8,   // 56: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
 	9,   // 57: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	103, // 58: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	103, // 59: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	104, // 60: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	103, // 61: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	114, // 62: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	113, // 63: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	113, // 64: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	124, // 65: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	126, // 66: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	127, // 67: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	124, // 68: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	123, // 69: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	124, // 70: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	128, // 71: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	129, // 72: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	131, // 73: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	131, // 74: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	140, // 75: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	140, // 76: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	140, // 77: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	141, // 78: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	140, // 79: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	141, // 80: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	141, // 81: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	141, // 82: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	141, // 83: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	140, // 84: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	141, // 85: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	141, // 86: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	158, // 87: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	159, // 88: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	104, // 58: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	104, // 59: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	105, // 60: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	104, // 61: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	115, // 62: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	114, // 63: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	114, // 64: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	125, // 65: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	127, // 66: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	128, // 67: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	125, // 68: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	124, // 69: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	125, // 70: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	129, // 71: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	130, // 72: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	132, // 73: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	132, // 74: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	141, // 75: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	141, // 76: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	141, // 77: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	142, // 78: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	141, // 79: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	142, // 80: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	142, // 81: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	142, // 82: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	142, // 83: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	141, // 84: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	142, // 85: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	142, // 86: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	159, // 87: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	160, // 88: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
 	10,  // 89: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	158, // 90: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	158, // 91: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	164, // 92: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	159, // 90: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	159, // 91: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	165, // 92: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
 	181, // 93: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
 	179, // 94: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
 	178, // 95: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
@@ -19606,10 +19606,10 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	169, // 97: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
 	169, // 98: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
 	166, // 99: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	167, // 100: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	168, // 101: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	251, // 102: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	165, // 103: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	95,  // 100: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	167, // 101: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	168, // 102: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	251, // 103: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	172, // 104: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
 	175, // 105: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
 	176, // 106: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
@@ -19618,7 +19618,7 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	186, // 109: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
 	11,  // 110: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
 	195, // 111: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	159, // 112: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	160, // 112: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
 	196, // 113: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
 	12,  // 114: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
 	13,  // 115: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
@@ -19636,13 +19636,13 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	197, // 127: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
 	198, // 128: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
 	197, // 129: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	158, // 130: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	159, // 130: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
 	225, // 131: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
 	227, // 132: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
 	226, // 133: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
 	228, // 134: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	140, // 135: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	140, // 136: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	141, // 135: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	141, // 136: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
 	228, // 137: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
 	226, // 138: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
 	226, // 139: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
@@ -19673,35 +19673,35 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	66,  // 164: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
 	71,  // 165: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
 	87,  // 166: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	101, // 167: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	102, // 167: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
 	73,  // 168: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
 	75,  // 169: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	105, // 170: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	107, // 171: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	109, // 172: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	111, // 173: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	106, // 170: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	108, // 171: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	110, // 172: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	112, // 173: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
 	77,  // 174: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
 	80,  // 175: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
 	82,  // 176: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
 	85,  // 177: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	115, // 178: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	118, // 179: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	116, // 180: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	120, // 181: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	122, // 182: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	125, // 183: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	132, // 184: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	133, // 185: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	136, // 186: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	134, // 187: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	138, // 188: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	142, // 189: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	144, // 190: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	146, // 191: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	148, // 192: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	150, // 193: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	152, // 194: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	154, // 195: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	116, // 178: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	119, // 179: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	117, // 180: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	121, // 181: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	123, // 182: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	126, // 183: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	133, // 184: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	134, // 185: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	137, // 186: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	135, // 187: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	139, // 188: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	143, // 189: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	145, // 190: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	147, // 191: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	149, // 192: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	151, // 193: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	153, // 194: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	155, // 195: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
 	237, // 196: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
 	238, // 197: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
 	230, // 198: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
@@ -19717,9 +19717,9 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	245, // 208: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
 	247, // 209: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
 	249, // 210: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	156, // 211: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	160, // 212: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	162, // 213: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	157, // 211: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	161, // 212: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	163, // 213: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
 	170, // 214: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
 	173, // 215: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
 	184, // 216: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
@@ -19737,10 +19737,10 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	211, // 228: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
 	213, // 229: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
 	215, // 230: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	98,  // 231: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	99,  // 231: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
 	90,  // 232: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
 	93,  // 233: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	95,  // 234: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	96,  // 234: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
 	217, // 235: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
 	219, // 236: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
 	221, // 237: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
@@ -19768,35 +19768,35 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	67,  // 259: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
 	72,  // 260: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
 	88,  // 261: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	102, // 262: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	103, // 262: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
 	74,  // 263: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
 	76,  // 264: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	106, // 265: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	108, // 266: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	110, // 267: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	112, // 268: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	107, // 265: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	109, // 266: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	111, // 267: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	113, // 268: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
 	78,  // 269: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
 	81,  // 270: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
 	83,  // 271: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
 	86,  // 272: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	117, // 273: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	119, // 274: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	117, // 275: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	121, // 276: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	123, // 277: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	130, // 278: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	135, // 279: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	135, // 280: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	137, // 281: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	135, // 282: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	139, // 283: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	143, // 284: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	145, // 285: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	147, // 286: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	149, // 287: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	151, // 288: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	153, // 289: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	155, // 290: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	118, // 273: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	120, // 274: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	118, // 275: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	122, // 276: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	124, // 277: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	131, // 278: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	136, // 279: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	136, // 280: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	138, // 281: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	136, // 282: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	140, // 283: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	144, // 284: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	146, // 285: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	148, // 286: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	150, // 287: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	152, // 288: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	154, // 289: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	156, // 290: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
 	239, // 291: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
 	239, // 292: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
 	229, // 293: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
@@ -19812,9 +19812,9 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	246, // 303: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
 	248, // 304: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
 	250, // 305: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	157, // 306: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	161, // 307: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	163, // 308: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	158, // 306: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	162, // 307: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	164, // 308: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
 	171, // 309: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
 	174, // 310: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
 	185, // 311: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
@@ -19832,10 +19832,10 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	212, // 323: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
 	214, // 324: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
 	216, // 325: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	99,  // 326: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	100, // 326: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
 	91,  // 327: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
 	94,  // 328: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	96,  // 329: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	97,  // 329: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
 	218, // 330: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
 	220, // 331: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
 	222, // 332: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
@@ -19857,10 +19857,10 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[17].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[24].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[47].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[82].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[117].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[124].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[148].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[83].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[118].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[125].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[149].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[162].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
