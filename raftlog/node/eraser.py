@@ -21,7 +21,6 @@ from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.reclaimer import Reclaimer
 from tallymq.raftlog.node.snapshots import HostSnapshots
 from tallymq.raftlog.node.upkeep import Upkeep
-from tallymq.raftlog.node.worker import Worker
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import state_key
 from tallymq.txn.model import keys
@@ -41,7 +40,6 @@ class Eraser:
         reclaimer: Reclaimer,
         snapshots: HostSnapshots,
         upkeep: Upkeep,
-        worker: Worker,
         fail: Callable[[str], None],
     ) -> None:
         self._log = opened.log
@@ -50,7 +48,6 @@ class Eraser:
         self._reclaimer = reclaimer
         self._snapshots = snapshots
         self._upkeep = upkeep
-        self._worker = worker
         self._fail = fail
         self._requested = asyncio.Event()
         self._status = ErasureStatus()
@@ -131,7 +128,7 @@ class Eraser:
         for generation in range(self._replicas[METADATA_SHARD].generation + 2):
             start = state_key(METADATA_SHARD, generation, keys.MQTT)
             try:
-                await self._worker.call(partial(self._store.compact, start, keys.end_of(start)))
+                await self._upkeep.worker.call(partial(self._store.compact, start, keys.end_of(start)))
             except StoreFull:
                 return False
         return True

@@ -136,9 +136,7 @@ class Host:
         self.scrubbing = Scrubber(
             settings, opened, self._replicas, self._upkeep_worker, self.snapshots, self._is_rebuilding, self.fail
         )
-        self.eraser = Eraser(
-            opened, self._replicas, self.reclaiming, self.snapshots, self._upkeep, self._upkeep_worker, self.fail
-        )
+        self.eraser = Eraser(opened, self._replicas, self.reclaiming, self.snapshots, self._upkeep, self.fail)
         self.exports = Exports(opened, self._upkeep, self.snapshots.unreadable)
         self._committer = GroupCommitter(
             opened.log,

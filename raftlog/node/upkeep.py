@@ -46,7 +46,7 @@ class Upkeep:
         self._store = store
         self._log = log
         self._replicas = replicas
-        self._worker = worker
+        self.worker = worker
         self._on_space = on_space
         self._on_failed = on_failed
         self._wakeup = asyncio.Event()
@@ -111,7 +111,7 @@ class Upkeep:
         """Measure and report the free disk space."""
         is_needed, self._log_full = self._store_full or self._log_full, False
         log_bytes = self._startup_log_bytes + self._log.flushes.bytes_written
-        free_bytes = await self._worker.call(partial(self._ballast.adjust, is_needed=is_needed, log_bytes=log_bytes))
+        free_bytes = await self.worker.call(partial(self._ballast.adjust, is_needed=is_needed, log_bytes=log_bytes))
         self.has_ballast = not self._ballast.is_released
         self._free_bytes = 0 if self._store_full else free_bytes
         self._on_space(self._free_bytes)
@@ -157,13 +157,13 @@ class Upkeep:
             return
         self._begun += 1
         begun = self._begun
-        await self._worker.call(self._store.flush)
+        await self.worker.call(self._store.flush)
         self._log.flushes.completed()
         self._completed = begun
         names = self._log.flushes.detach()
         if names:
             LOG.info("deleting %d log segments", len(names))
-            await self._worker.call(partial(self._log.flushes.remove, names))
+            await self.worker.call(partial(self._log.flushes.remove, names))
         self._store_full = False
         self._flushed_at = asyncio.get_running_loop().time()
         self._flushed_applied = applied

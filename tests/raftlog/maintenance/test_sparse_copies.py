@@ -117,6 +117,7 @@ def test_an_erasure_takes_many_scans_and_drops_the_marks_from_before_it(pair, mo
     trim_junk(pair.a)
     compaction.erase()
     assert not run_passes(pair.a, compaction, 40).unerased_bytes
+    assert compaction.copier.copied_bytes < 1_000, "no junk was copied on the way"
     assert not on_disk(pair.a, JUNK)
     assert pair.a.bodies() == orders
 
