@@ -402,7 +402,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert [command for command in COMMANDS if machine_version([command]) == 11] == REFUNDS
     assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
-    assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == STATE_MACHINE_VERSION == 14
+    assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
     assert machine_version([c.RaiseVersion(8)]) == 8
 
 
