@@ -178,7 +178,7 @@ def operations() -> Iterator[tuple[str, str, Make]]:
     yield "AddNode", "TEXT_TOO_LONG", lambda _: A.AddNodeRequest(node="n", zone="z" * 64)
     yield "ReplaceNode", "TEXT_TOO_LONG", lambda _: replacing(zone="é" * 32)
     yield "ResizeCluster", "OUT_OF_RANGE", lambda _: A.ResizeClusterRequest(shard_count=4_097)
-    yield "EraseDeleted", "OUT_OF_RANGE", lambda _: A.EraseDeletedRequest(erasure_id="e" * 65)
+    yield "EraseDeleted", "TEXT_TOO_LONG", lambda _: A.EraseDeletedRequest(erasure_id="e" * 65)
     yield "SyncShardTime", "OUT_OF_RANGE", lambda _: A.SyncShardTimeRequest(shard=4_096)
     yield "SyncShardTime", "OUT_OF_RANGE", lambda _: A.SyncShardTimeRequest(shard=0, caller_time_ms=1)
     yield "SyncShardTime", "UNKNOWN_SHARD", lambda _: A.SyncShardTimeRequest(shard=4)
