@@ -32,6 +32,9 @@ class Usage:
 
         Large copies can leave up to half of a segment unused, and copying them again would leave as much.
         """
+        if not self.size_bytes:
+            # The disk has lost the file. The attempt to copy its bodies requests their repair.
+            return True
         is_compacted = self.live_bytes >= self.copied_bytes > self.size_bytes // 3
         return self.live_bytes <= share * self.size_bytes and not is_compacted
 

@@ -189,7 +189,7 @@ def test_a_segment_that_cannot_be_opened_is_kept_and_the_node_continues(monkeypa
     monkeypatch.setattr(shard.disk, "open", unopened(shard.disk, name))
     shard.reclaiming.copier.on_damaged = lambda _, index: asked.add(index)
     assert shard.reclaim()
-    assert (shard.log.segments.numbers()[0], shard.reclaiming.damaged_segment, asked) == (number, number, {35})
+    assert (shard.log.segments.numbers()[0], *shard.reclaiming.copier.damaged_segments, asked) == (number, number, {35})
     assert shard.log.segments.size_bytes > 0
 
 
