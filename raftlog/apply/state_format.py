@@ -14,7 +14,8 @@ in every later format without change, so no data is migrated.
   the same way as format 9.
 - 11: sources of shipments (version 13), which an older version would not remove with their topic.
 - 12: the jumps of a shard's time (version 14), which an older version would count towards retention.
-- 13: provisional cursors (version 15), which an older version would take for positions.
+- 13: gaps between the log's segments, sparse copies and provisional cursors (version 15). An older version would take
+  the first two for damage, and the cursors for positions.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """
@@ -40,8 +41,8 @@ REFUNDS_FORMAT = 9
 ACCOUNTING_FORMAT = 10
 SHIPMENTS_FORMAT = 11
 JUMPS_FORMAT = 12
-PURGES_FORMAT = 13
-STATE_FORMAT_MAX = PURGES_FORMAT
+SPARSE_LOG_FORMAT = 13
+STATE_FORMAT_MAX = SPARSE_LOG_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
@@ -61,7 +62,7 @@ def format_of(store: Store) -> int:
 def format_for(machine_version: int) -> int:
     """Return the format that a store needs once one of its shards has recorded this state machine version."""
     if machine_version >= MACHINE_VERSION_15:
-        return PURGES_FORMAT
+        return SPARSE_LOG_FORMAT
     if machine_version >= MACHINE_VERSION_14:
         return JUMPS_FORMAT
     if machine_version >= MACHINE_VERSION_13:

@@ -12,11 +12,13 @@ from contextlib import suppress
 from tallymq.proto.backup_records import Body
 from tallymq.raftlog.apply.state_format import format_of
 from tallymq.raftlog.errors import BodyDamaged
-from tallymq.raftlog.snapshot.source import INDEXES_READ, SnapshotView
+from tallymq.raftlog.snapshot.source import INDEXES_READ
 from tallymq.raftlog.storage.keys import applied_key, decode_applied, decode_stamped, location_key, state_range_end
 from tallymq.raftlog.storage.locations import Location, decode_location
+from tallymq.raftlog.storage.snapshot_view import SnapshotView
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.log import NodeLog
+from tallymq.raftlog.wal.sparse import SPARSE_START
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.lookup import needed_bodies
 
@@ -59,13 +61,23 @@ class ShardExport:
         """Yield the indexes in (`after`, `until`] whose bodies the state refers to, in order."""
         return body_indexes(self._view, after, until)
 
+    def sparse_identity(self, index: int) -> bytes:
+        """Return b"" for a whole entry. A sparse copy is identified by its location and its segment's random salt."""
+        stored = self._reader.get(location_key(self.shard, index))
+        if stored is None or (location := decode_location(stored)).start != SPARSE_START:
+            return b""
+        return stored + self._log.segments.salt(location.segment).to_bytes(8, "big")
+
     def body(self, index: int) -> Body:
         """Return a verified body. Raises BodyDamaged."""
         if stored := self._reader.get(location_key(self.shard, index)):
             with suppress(BodyDamaged):
                 return self._read(index, decode_location(stored))
         # A repair may have given it a new location.
-        return self._read(index, None)
+        body = self._read(index, None)
+        if body.start == SPARSE_START:
+            raise BodyDamaged(f"the repaired entry {index} of shard {self.shard} may lack batches of this state")
+        return body
 
     def _read(self, index: int, location: Location | None) -> Body:
         try:

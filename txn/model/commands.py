@@ -68,6 +68,8 @@ class RaiseVersion(BaseCommand, frozen=True, tag=31):
 
     version: int
 
+    frees_space = True
+
 
 class StepTime(BaseCommand, frozen=True, tag=240):
     """The shard's time has stepped, ahead or back. This is the first command of the first entry with the new time."""
@@ -985,7 +987,8 @@ class EnsureQueue(BaseCommand, frozen=True, tag=14):
     grown_count: int = 0
     groups: tuple[str, ...] = ()
 
-    adds_data = True
+    # It carries a pause or a shorter retention to the queues. A full disk already rejects CreateTopic.
+    frees_space = True
 
 
 class DropQueue(BaseCommand, frozen=True, tag=15):

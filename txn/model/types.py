@@ -27,7 +27,8 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 12: kept dead letters, the accounting of all stored data, consuming by offsets, and the removal of tombstones.
 - 13: shipments, and `HEADER(name)` and `5L` in stored filters.
 - 14: steps of a shard's time, and redrives that leave overtaken dead letters alone.
-- 15: purges, the publication times of delayed messages, and groups that hold a topic before their first consumer.
+- 15: purges, the publication times of delayed messages, groups that hold a topic before their first consumer, and a log
+  with gaps and sparse copies.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
@@ -45,7 +46,7 @@ MACHINE_VERSION_14 = 14
 StepTime must already be available if a clock is wrong at the next start.
 """
 MACHINE_VERSION_15 = 15
-"""Like version 14, it is committed to every shard as soon as all nodes support it."""
+"""Like version 14, this is committed to every shard as soon as all nodes support it. Compaction waits for it."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be

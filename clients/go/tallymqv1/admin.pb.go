@@ -7567,6 +7567,300 @@ func (x *CloseConnectionsReply) GetMissingServers() []string {
 	return nil
 }
 
+// What a topic stores on one node, and what keeps it there.
+type TopicSpace struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	// The size of its messages. [bytes, 0 to 2^63 - 1]
+	SizeBytes uint64 `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Its retention; 0 = no time limit. [ms, 0 to 2^63 - 1]
+	RetentionMs uint64 `protobuf:"varint,3,opt,name=retention_ms,json=retentionMs,proto3" json:"retention_ms,omitempty"`
+	// Messages that are not due yet. [messages, 0 to 2^63 - 1]
+	Delayed uint64 `protobuf:"varint,4,opt,name=delayed,proto3" json:"delayed,omitempty"`
+	// Half messages in doubt. [messages, 0 to 2^63 - 1]
+	InDoubt uint64 `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
+	// The group that holds the most messages; empty = no group holds any. [text, 0 to 512 bytes]
+	SlowestGroup string `protobuf:"bytes,6,opt,name=slowest_group,json=slowestGroup,proto3" json:"slowest_group,omitempty"`
+	// The messages that it holds. [messages, 0 to 2^63 - 1]
+	Unfinished    uint64 `protobuf:"varint,7,opt,name=unfinished,proto3" json:"unfinished,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TopicSpace) Reset() {
+	*x = TopicSpace{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TopicSpace) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TopicSpace) ProtoMessage() {}
+
+func (x *TopicSpace) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
+func (*TopicSpace) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *TopicSpace) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetSizeBytes() uint64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetRetentionMs() uint64 {
+	if x != nil {
+		return x.RetentionMs
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetDelayed() uint64 {
+	if x != nil {
+		return x.Delayed
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetInDoubt() uint64 {
+	if x != nil {
+		return x.InDoubt
+	}
+	return 0
+}
+
+func (x *TopicSpace) GetSlowestGroup() string {
+	if x != nil {
+		return x.SlowestGroup
+	}
+	return ""
+}
+
+func (x *TopicSpace) GetUnfinished() uint64 {
+	if x != nil {
+		return x.Unfinished
+	}
+	return 0
+}
+
+// Has every node remove the bodies of the messages deleted so far from its files, in the background.
+type EraseDeletedRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Reports the progress of this erasure, and begins it on the nodes that do not know it; empty = begin a new one.
+	// [text, 0 to 64 bytes]
+	ErasureId     string `protobuf:"bytes,1,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseDeletedRequest) Reset() {
+	*x = EraseDeletedRequest{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseDeletedRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseDeletedRequest) ProtoMessage() {}
+
+func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseDeletedRequest.ProtoReflect.Descriptor instead.
+func (*EraseDeletedRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+}
+
+func (x *EraseDeletedRequest) GetErasureId() string {
+	if x != nil {
+		return x.ErasureId
+	}
+	return ""
+}
+
+// The progress of an erasure.
+type EraseDeletedReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Names the erasure in later calls. [text, 1 to 64 bytes]
+	ErasureId string `protobuf:"bytes,1,opt,name=erasure_id,json=erasureId,proto3" json:"erasure_id,omitempty"`
+	// Whether all nodes are done.
+	Done bool `protobuf:"varint,2,opt,name=done,proto3" json:"done,omitempty"`
+	// All nodes, by name. [1 to 1,000 elements]
+	Nodes         []*NodeErasure `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EraseDeletedReply) Reset() {
+	*x = EraseDeletedReply{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EraseDeletedReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EraseDeletedReply) ProtoMessage() {}
+
+func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EraseDeletedReply.ProtoReflect.Descriptor instead.
+func (*EraseDeletedReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *EraseDeletedReply) GetErasureId() string {
+	if x != nil {
+		return x.ErasureId
+	}
+	return ""
+}
+
+func (x *EraseDeletedReply) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *EraseDeletedReply) GetNodes() []*NodeErasure {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// One node's part of an erasure.
+type NodeErasure struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The node. [name, 1 to 255 bytes]
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Whether it has rewritten its files, and deleted the old ones.
+	Done bool `protobuf:"varint,2,opt,name=done,proto3" json:"done,omitempty"`
+	// The size of the log files that it has yet to rewrite. [bytes, 0 to 2^63 - 1]
+	RemainingBytes uint64 `protobuf:"varint,3,opt,name=remaining_bytes,json=remainingBytes,proto3" json:"remaining_bytes,omitempty"`
+	// What holds it up; empty = nothing. [text, 0 to 512 bytes]
+	WaitsFor string `protobuf:"bytes,4,opt,name=waits_for,json=waitsFor,proto3" json:"waits_for,omitempty"`
+	// Once it is done: the deleted messages that remain, because they were published in one batch with messages that are
+	// still stored. [messages, 0 to 2^63 - 1]
+	UnerasedMessages uint64 `protobuf:"varint,5,opt,name=unerased_messages,json=unerasedMessages,proto3" json:"unerased_messages,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *NodeErasure) Reset() {
+	*x = NodeErasure{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeErasure) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeErasure) ProtoMessage() {}
+
+func (x *NodeErasure) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
+func (*NodeErasure) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+}
+
+func (x *NodeErasure) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeErasure) GetDone() bool {
+	if x != nil {
+		return x.Done
+	}
+	return false
+}
+
+func (x *NodeErasure) GetRemainingBytes() uint64 {
+	if x != nil {
+		return x.RemainingBytes
+	}
+	return 0
+}
+
+func (x *NodeErasure) GetWaitsFor() string {
+	if x != nil {
+		return x.WaitsFor
+	}
+	return ""
+}
+
+func (x *NodeErasure) GetUnerasedMessages() uint64 {
+	if x != nil {
+		return x.UnerasedMessages
+	}
+	return 0
+}
+
 // Lists the audit log, newest first. A tenant's administrator gets only the records of that tenant. In a filter,
 // `PREFIX*` matches every text with that prefix.
 type ListAuditRecordsRequest struct {
@@ -7593,7 +7887,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7605,7 +7899,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7618,7 +7912,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -7690,7 +7984,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7702,7 +7996,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7715,7 +8009,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -7767,7 +8061,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7779,7 +8073,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7792,7 +8086,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -7898,7 +8192,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7910,7 +8204,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7923,7 +8217,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -7948,7 +8242,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7960,7 +8254,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7973,7 +8267,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -8029,7 +8323,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8041,7 +8335,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8054,7 +8348,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -8159,7 +8453,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8171,7 +8465,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8184,7 +8478,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -8266,7 +8560,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8278,7 +8572,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8291,7 +8585,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -8362,7 +8656,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8374,7 +8668,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8387,7 +8681,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -8436,7 +8730,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8448,7 +8742,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8461,7 +8755,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -8484,7 +8778,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8496,7 +8790,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8509,7 +8803,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -8537,7 +8831,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8549,7 +8843,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8562,7 +8856,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -8583,7 +8877,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8595,7 +8889,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8608,7 +8902,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -8635,7 +8929,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8647,7 +8941,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8660,7 +8954,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -8702,7 +8996,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8714,7 +9008,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8727,7 +9021,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -8760,7 +9054,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8772,7 +9066,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8785,7 +9079,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Mirror) GetName() string {
@@ -8858,7 +9152,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8870,7 +9164,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8883,7 +9177,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -8953,7 +9247,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8965,7 +9259,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8978,7 +9272,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -9048,7 +9342,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9060,7 +9354,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9073,7 +9367,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -9094,7 +9388,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9106,7 +9400,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9119,7 +9413,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -9138,7 +9432,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9150,7 +9444,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9163,7 +9457,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 // The mirrors.
@@ -9177,7 +9471,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9189,7 +9483,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9202,7 +9496,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -9223,7 +9517,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9235,7 +9529,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9248,7 +9542,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -9267,7 +9561,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9279,7 +9573,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9292,7 +9586,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -9308,7 +9602,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9320,7 +9614,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9333,7 +9627,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -9371,7 +9665,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9383,7 +9677,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9396,7 +9690,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -9460,7 +9754,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9472,7 +9766,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9485,7 +9779,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -9544,7 +9838,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9556,7 +9850,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9569,7 +9863,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -9631,7 +9925,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9643,7 +9937,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9656,7 +9950,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -9704,7 +9998,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9716,7 +10010,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9729,7 +10023,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -9775,7 +10069,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9787,7 +10081,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9800,7 +10094,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -9841,7 +10135,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9853,7 +10147,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9866,7 +10160,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -9923,7 +10217,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9935,7 +10229,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9948,7 +10242,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -10046,7 +10340,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10058,7 +10352,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10071,7 +10365,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *Webhook) GetName() string {
@@ -10208,7 +10502,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10220,7 +10514,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10233,7 +10527,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -10329,7 +10623,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10341,7 +10635,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10354,7 +10648,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -10419,7 +10713,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10431,7 +10725,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10444,7 +10738,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -10472,7 +10766,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10484,7 +10778,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10497,7 +10791,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -10520,7 +10814,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10532,7 +10826,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10545,7 +10839,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -10571,7 +10865,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10583,7 +10877,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10596,7 +10890,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -10608,7 +10902,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10620,7 +10914,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10633,7 +10927,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 // The webhooks.
@@ -10647,7 +10941,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10659,7 +10953,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10672,7 +10966,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -10707,7 +11001,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10719,7 +11013,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10732,7 +11026,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -10799,7 +11093,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10811,7 +11105,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10824,7 +11118,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *Account) GetName() string {
@@ -10861,7 +11155,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10873,7 +11167,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10886,7 +11180,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -10914,7 +11208,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10926,7 +11220,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10939,7 +11233,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -10962,7 +11256,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10974,7 +11268,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10987,7 +11281,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -11015,7 +11309,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11027,7 +11321,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11040,7 +11334,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -11061,7 +11355,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11073,7 +11367,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11086,7 +11380,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -11105,7 +11399,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11117,7 +11411,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11130,7 +11424,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 // Lists the tenants that the caller may see.
@@ -11142,7 +11436,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11154,7 +11448,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11167,7 +11461,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 // The tenants.
@@ -11181,7 +11475,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11193,7 +11487,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11206,7 +11500,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -11227,7 +11521,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11239,7 +11533,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11252,7 +11546,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -11277,7 +11571,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11289,7 +11583,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11302,7 +11596,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -11339,7 +11633,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11351,7 +11645,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11364,7 +11658,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -11392,7 +11686,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11404,7 +11698,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11417,7 +11711,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -11438,7 +11732,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11450,7 +11744,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11463,7 +11757,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -11484,7 +11778,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11496,7 +11790,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11509,7 +11803,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -11528,7 +11822,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11540,7 +11834,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11553,7 +11847,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 // The cluster as the responding node sees it.
@@ -11575,7 +11869,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11587,7 +11881,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11600,7 +11894,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -11661,7 +11955,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11673,7 +11967,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11686,7 +11980,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -11763,7 +12057,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11775,7 +12069,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11788,7 +12082,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -11856,7 +12150,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11868,7 +12162,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11881,7 +12175,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -11899,7 +12193,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11911,7 +12205,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11924,7 +12218,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -11962,7 +12256,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11974,7 +12268,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11987,7 +12281,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -12019,7 +12313,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12031,7 +12325,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12044,7 +12338,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -12123,6 +12417,8 @@ type NodeReport struct {
 	CpuMs uint64 `protobuf:"varint,23,opt,name=cpu_ms,json=cpuMs,proto3" json:"cpu_ms,omitempty"`
 	// How long its disk takes to sync. Absent before 0.4.0.
 	Disk *DiskStatus `protobuf:"bytes,24,opt,name=disk,proto3" json:"disk,omitempty"`
+	// Only if its disk is nearly full: the topics that take the most space there, largest first. [0 to 3 elements]
+	LargestTopics []*TopicSpace `protobuf:"bytes,30,rep,name=largest_topics,json=largestTopics,proto3" json:"largest_topics,omitempty"`
 	// Its own replicas, and the voters of the shards that it leads, that have entries to store or apply and make no
 	// progress, longest first. [0 to 100 elements]
 	StalledReplicas []*StalledReplica `protobuf:"bytes,25,rep,name=stalled_replicas,json=stalledReplicas,proto3" json:"stalled_replicas,omitempty"`
@@ -12140,7 +12436,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12152,7 +12448,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12165,7 +12461,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -12336,6 +12632,13 @@ func (x *NodeReport) GetDisk() *DiskStatus {
 	return nil
 }
 
+func (x *NodeReport) GetLargestTopics() []*TopicSpace {
+	if x != nil {
+		return x.LargestTopics
+	}
+	return nil
+}
+
 func (x *NodeReport) GetStalledReplicas() []*StalledReplica {
 	if x != nil {
 		return x.StalledReplicas
@@ -12379,7 +12682,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12391,7 +12694,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12404,7 +12707,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -12443,7 +12746,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12455,7 +12758,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12468,7 +12771,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -12507,7 +12810,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12519,7 +12822,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12532,7 +12835,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -12569,7 +12872,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12581,7 +12884,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12594,7 +12897,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -12624,7 +12927,7 @@ type UnprotectedGroup struct {
 
 func (x *UnprotectedGroup) Reset() {
 	*x = UnprotectedGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12636,7 +12939,7 @@ func (x *UnprotectedGroup) String() string {
 func (*UnprotectedGroup) ProtoMessage() {}
 
 func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12649,7 +12952,7 @@ func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnprotectedGroup.ProtoReflect.Descriptor instead.
 func (*UnprotectedGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *UnprotectedGroup) GetGroup() string {
@@ -12677,7 +12980,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12689,7 +12992,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12702,7 +13005,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -12731,7 +13034,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12743,7 +13046,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12756,7 +13059,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -12837,7 +13140,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12849,7 +13152,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12862,7 +13165,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -12993,7 +13296,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13005,7 +13308,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13018,7 +13321,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -13038,7 +13341,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13050,7 +13353,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13063,7 +13366,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -13109,7 +13412,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13121,7 +13424,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13134,7 +13437,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -13177,7 +13480,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13189,7 +13492,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13202,7 +13505,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -13261,7 +13564,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13273,7 +13576,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13286,7 +13589,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -13355,7 +13658,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13367,7 +13670,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13380,7 +13683,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -13443,7 +13746,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13455,7 +13758,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13468,7 +13771,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -13491,7 +13794,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13503,7 +13806,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13516,7 +13819,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -13546,7 +13849,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13558,7 +13861,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13571,7 +13874,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -13601,7 +13904,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13613,7 +13916,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13626,7 +13929,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -13658,7 +13961,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13670,7 +13973,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13683,7 +13986,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -13720,7 +14023,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13732,7 +14035,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13745,7 +14048,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -13775,7 +14078,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13787,7 +14090,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13800,7 +14103,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -13838,7 +14141,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13850,7 +14153,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13863,7 +14166,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -13919,7 +14222,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13931,7 +14234,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13944,7 +14247,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -13963,7 +14266,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13975,7 +14278,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13988,7 +14291,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 // Asks for a page of a captured shard.
@@ -14014,7 +14317,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14026,7 +14329,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14039,7 +14342,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -14108,7 +14411,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14120,7 +14423,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14133,7 +14436,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -14175,7 +14478,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14187,7 +14490,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14200,7 +14503,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -14219,7 +14522,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14231,7 +14534,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14244,7 +14547,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -14258,7 +14561,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14270,7 +14573,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14283,7 +14586,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -14308,7 +14611,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14320,7 +14623,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14333,7 +14636,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -14388,7 +14691,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14400,7 +14703,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14413,7 +14716,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -14514,7 +14817,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14526,7 +14829,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14539,7 +14842,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -14621,7 +14924,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14633,7 +14936,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14646,7 +14949,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -14764,7 +15067,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14776,7 +15079,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14789,7 +15092,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -14837,7 +15140,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14849,7 +15152,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14862,7 +15165,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -14909,7 +15212,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14921,7 +15224,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14934,7 +15237,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -14971,7 +15274,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14983,7 +15286,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14996,7 +15299,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -15026,7 +15329,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15038,7 +15341,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15051,7 +15354,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -15088,7 +15391,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15100,7 +15403,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15113,7 +15416,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -15167,7 +15470,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15179,7 +15482,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15192,7 +15495,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -15231,7 +15534,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15243,7 +15546,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15256,7 +15559,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -15293,7 +15596,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15305,7 +15608,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15318,7 +15621,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -15349,7 +15652,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15361,7 +15664,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15374,7 +15677,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -15404,7 +15707,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15416,7 +15719,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15429,7 +15732,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -15461,7 +15764,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15473,7 +15776,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15486,7 +15789,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -15525,7 +15828,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15537,7 +15840,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15550,7 +15853,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -15587,7 +15890,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15599,7 +15902,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15612,7 +15915,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -15640,7 +15943,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15652,7 +15955,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15665,7 +15968,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -15686,7 +15989,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15698,7 +16001,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15711,7 +16014,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -15730,7 +16033,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15742,7 +16045,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15755,7 +16058,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 // Lists node operations.
@@ -15771,7 +16074,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15783,7 +16086,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15796,7 +16099,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -15824,7 +16127,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15836,7 +16139,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15849,7 +16152,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -15870,7 +16173,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15882,7 +16185,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15895,7 +16198,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -15916,7 +16219,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15928,7 +16231,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15941,7 +16244,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -15964,7 +16267,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15976,7 +16279,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15989,7 +16292,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -16019,7 +16322,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16031,7 +16334,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16044,7 +16347,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -16071,7 +16374,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16083,7 +16386,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16096,7 +16399,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 // The cluster's CA.
@@ -16110,7 +16413,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16122,7 +16425,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16135,7 +16438,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -16174,7 +16477,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16186,7 +16489,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16199,7 +16502,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -16292,7 +16595,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16304,7 +16607,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16317,7 +16620,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -16396,7 +16699,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16408,7 +16711,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16421,7 +16724,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *Setting) GetName() string {
@@ -16454,7 +16757,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16466,7 +16769,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16479,7 +16782,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *Grant) GetPermission() string {
@@ -16518,7 +16821,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16530,7 +16833,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16543,7 +16846,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -16586,7 +16889,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16598,7 +16901,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16611,7 +16914,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *User) GetName() string {
@@ -16660,7 +16963,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16672,7 +16975,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16685,7 +16988,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -16716,7 +17019,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16728,7 +17031,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16741,7 +17044,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -16800,7 +17103,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16812,7 +17115,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16825,7 +17128,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -16876,7 +17179,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16888,7 +17191,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16901,7 +17204,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -16929,7 +17232,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16941,7 +17244,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16954,7 +17257,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -16973,7 +17276,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16985,7 +17288,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16998,7 +17301,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -17012,7 +17315,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17024,7 +17327,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17037,7 +17340,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -17058,7 +17361,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17070,7 +17373,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17083,7 +17386,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -17106,7 +17409,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17118,7 +17421,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17131,7 +17434,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -17159,7 +17462,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17171,7 +17474,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17184,7 +17487,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -17205,7 +17508,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17217,7 +17520,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17230,7 +17533,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -17251,7 +17554,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17263,7 +17566,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17276,7 +17579,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -17299,7 +17602,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17311,7 +17614,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17324,7 +17627,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -17352,7 +17655,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17364,7 +17667,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17377,7 +17680,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -17400,7 +17703,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17412,7 +17715,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17425,7 +17728,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -17455,7 +17758,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17467,7 +17770,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17480,7 +17783,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -17514,7 +17817,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17526,7 +17829,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17539,7 +17842,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -17579,7 +17882,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17591,7 +17894,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17604,7 +17907,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -17616,7 +17919,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17628,7 +17931,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17641,7 +17944,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
 }
 
 // The mode and the caller.
@@ -17663,7 +17966,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17675,7 +17978,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17688,7 +17991,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -17744,7 +18047,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17756,7 +18059,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17769,7 +18072,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -17813,7 +18116,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17825,7 +18128,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17838,7 +18141,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -18399,7 +18702,33 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\tclient_id\x18\x06 \x01(\tR\bclientId\"V\n" +
 	"\x15CloseConnectionsReply\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\x12'\n" +
-	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"\xf1\x01\n" +
+	"\x0fmissing_servers\x18\x02 \x03(\tR\x0emissingServers\"\xde\x01\n" +
+	"\n" +
+	"TopicSpace\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x02 \x01(\x04R\tsizeBytes\x12!\n" +
+	"\fretention_ms\x18\x03 \x01(\x04R\vretentionMs\x12\x18\n" +
+	"\adelayed\x18\x04 \x01(\x04R\adelayed\x12\x19\n" +
+	"\bin_doubt\x18\x05 \x01(\x04R\ainDoubt\x12#\n" +
+	"\rslowest_group\x18\x06 \x01(\tR\fslowestGroup\x12\x1e\n" +
+	"\n" +
+	"unfinished\x18\a \x01(\x04R\n" +
+	"unfinished\"4\n" +
+	"\x13EraseDeletedRequest\x12\x1d\n" +
+	"\n" +
+	"erasure_id\x18\x01 \x01(\tR\terasureId\"u\n" +
+	"\x11EraseDeletedReply\x12\x1d\n" +
+	"\n" +
+	"erasure_id\x18\x01 \x01(\tR\terasureId\x12\x12\n" +
+	"\x04done\x18\x02 \x01(\bR\x04done\x12-\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x17.tallymq.v1.NodeErasureR\x05nodes\"\xa8\x01\n" +
+	"\vNodeErasure\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
+	"\x04done\x18\x02 \x01(\bR\x04done\x12'\n" +
+	"\x0fremaining_bytes\x18\x03 \x01(\x04R\x0eremainingBytes\x12\x1b\n" +
+	"\twaits_for\x18\x04 \x01(\tR\bwaitsFor\x12+\n" +
+	"\x11unerased_messages\x18\x05 \x01(\x04R\x10unerasedMessages\"\xf1\x01\n" +
 	"\x17ListAuditRecordsRequest\x12\"\n" +
 	"\rsince_time_ms\x18\x01 \x01(\x03R\vsinceTimeMs\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
@@ -18728,7 +19057,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xe8\t\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xa7\n" +
+	"\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x17\n" +
@@ -18759,7 +19089,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fdisk_full_ms\x18\x16 \x01(\x04H\x00R\n" +
 	"diskFullMs\x88\x01\x01\x12\x15\n" +
 	"\x06cpu_ms\x18\x17 \x01(\x04R\x05cpuMs\x12*\n" +
-	"\x04disk\x18\x18 \x01(\v2\x16.tallymq.v1.DiskStatusR\x04disk\x12E\n" +
+	"\x04disk\x18\x18 \x01(\v2\x16.tallymq.v1.DiskStatusR\x04disk\x12=\n" +
+	"\x0elargest_topics\x18\x1e \x03(\v2\x16.tallymq.v1.TopicSpaceR\rlargestTopics\x12E\n" +
 	"\x10stalled_replicas\x18\x19 \x03(\v2\x1a.tallymq.v1.StalledReplicaR\x0fstalledReplicas\x129\n" +
 	"\fblocked_keys\x18\x1a \x03(\v2\x16.tallymq.v1.BlockedKeyR\vblockedKeys\x12H\n" +
 	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflicts\x12K\n" +
@@ -19246,7 +19577,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x15AUTH_MODE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rAUTH_MODE_OFF\x10\x01\x12\x18\n" +
 	"\x14AUTH_MODE_AUDIT_ONLY\x10\x02\x12\x17\n" +
-	"\x13AUTH_MODE_ENFORCING\x10\x032\x94;\n" +
+	"\x13AUTH_MODE_ENFORCING\x10\x032\xe4;\n" +
 	"\x05Admin\x12K\n" +
 	"\vCreateTopic\x12\x1e.tallymq.v1.CreateTopicRequest\x1a\x1c.tallymq.v1.CreateTopicReply\x12K\n" +
 	"\vUpdateTopic\x12\x1e.tallymq.v1.UpdateTopicRequest\x1a\x1c.tallymq.v1.UpdateTopicReply\x12K\n" +
@@ -19353,6 +19684,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x10ListAuditRecords\x12#.tallymq.v1.ListAuditRecordsRequest\x1a!.tallymq.v1.ListAuditRecordsReply\x12W\n" +
 	"\x0fListConnections\x12\".tallymq.v1.ListConnectionsRequest\x1a .tallymq.v1.ListConnectionsReply\x12Z\n" +
 	"\x10CloseConnections\x12#.tallymq.v1.CloseConnectionsRequest\x1a!.tallymq.v1.CloseConnectionsReply\x12N\n" +
+	"\fEraseDeleted\x12\x1f.tallymq.v1.EraseDeletedRequest\x1a\x1d.tallymq.v1.EraseDeletedReply\x12N\n" +
 	"\fGetOperation\x12\x1f.tallymq.v1.GetOperationRequest\x1a\x1d.tallymq.v1.GetOperationReply\x12W\n" +
 	"\x0fCancelOperation\x12\".tallymq.v1.CancelOperationRequest\x1a .tallymq.v1.CancelOperationReply\x12N\n" +
 	"\fGetAuthority\x12\x1f.tallymq.v1.GetAuthorityRequest\x1a\x1d.tallymq.v1.GetAuthorityReply\x126\n" +
@@ -19375,7 +19707,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 16)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 235)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 239)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
@@ -19475,163 +19807,167 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*Connection)(nil),                    // 95: tallymq.v1.Connection
 	(*CloseConnectionsRequest)(nil),       // 96: tallymq.v1.CloseConnectionsRequest
 	(*CloseConnectionsReply)(nil),         // 97: tallymq.v1.CloseConnectionsReply
-	(*ListAuditRecordsRequest)(nil),       // 98: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 99: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 100: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 101: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 102: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 103: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 104: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 105: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 106: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 107: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 108: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 109: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 110: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 111: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 112: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 113: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 114: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 115: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 116: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 117: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 118: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 119: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 120: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 121: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 122: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 123: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 124: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 125: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 126: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 127: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 128: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 129: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 130: tallymq.v1.MirrorPage
-	(*Webhook)(nil),                       // 131: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 132: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 133: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 134: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 135: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 136: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 137: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 138: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 139: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 140: tallymq.v1.Quotas
-	(*Account)(nil),                       // 141: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 142: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 143: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 144: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 145: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 146: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 147: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 148: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 149: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 150: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 151: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 152: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 153: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 154: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 155: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 156: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 157: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 158: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 159: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 160: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 161: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 162: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 163: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 164: tallymq.v1.NodeReport
-	(*DiskStatus)(nil),                    // 165: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 166: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 167: tallymq.v1.BlockedKey
-	(*StalledGroup)(nil),                  // 168: tallymq.v1.StalledGroup
-	(*UnprotectedGroup)(nil),              // 169: tallymq.v1.UnprotectedGroup
-	(*GetHistoryRequest)(nil),             // 170: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 171: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 172: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 173: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 174: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 175: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 176: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 177: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 178: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 179: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 180: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 181: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 182: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 183: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 184: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 185: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 186: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 187: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 188: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 189: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 190: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 191: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 192: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 193: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 194: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 195: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 196: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 197: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 198: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 199: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 200: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 201: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 202: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 203: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 204: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 205: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 206: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 207: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 208: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 209: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 210: tallymq.v1.ResizeClusterReply
-	(*DrainNodeRequest)(nil),              // 211: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 212: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 213: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 214: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 215: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 216: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 217: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 218: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 219: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 220: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 221: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 222: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 223: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 224: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 225: tallymq.v1.Setting
-	(*Grant)(nil),                         // 226: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 227: tallymq.v1.UserKey
-	(*User)(nil),                          // 228: tallymq.v1.User
-	(*UserReply)(nil),                     // 229: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 230: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 231: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 232: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 233: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 234: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 235: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 236: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 237: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 238: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 239: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 240: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 241: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 242: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 243: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 244: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 245: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 246: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 247: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 248: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 249: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 250: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 251: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 252: tallymq.v1.Record
-	(*Delivery)(nil),                      // 253: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 254: tallymq.v1.Handle
+	(*TopicSpace)(nil),                    // 98: tallymq.v1.TopicSpace
+	(*EraseDeletedRequest)(nil),           // 99: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 100: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 101: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 102: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 103: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 104: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 105: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 106: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 107: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 108: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 109: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 110: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 111: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 112: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 113: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 114: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 115: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 116: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 117: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 118: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 119: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 120: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 121: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 122: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 123: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 124: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 125: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 126: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 127: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 128: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 129: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 130: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 131: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 132: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 133: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 134: tallymq.v1.MirrorPage
+	(*Webhook)(nil),                       // 135: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 136: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 137: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 138: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 139: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 140: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 141: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 142: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 143: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 144: tallymq.v1.Quotas
+	(*Account)(nil),                       // 145: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 146: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 147: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 148: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 149: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 150: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 151: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 152: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 153: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 154: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 155: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 156: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 157: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 158: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 159: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 160: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 161: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 162: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 163: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 164: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 165: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 166: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 167: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 168: tallymq.v1.NodeReport
+	(*DiskStatus)(nil),                    // 169: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 170: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 171: tallymq.v1.BlockedKey
+	(*StalledGroup)(nil),                  // 172: tallymq.v1.StalledGroup
+	(*UnprotectedGroup)(nil),              // 173: tallymq.v1.UnprotectedGroup
+	(*GetHistoryRequest)(nil),             // 174: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 175: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 176: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 177: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 178: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 179: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 180: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 181: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 182: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 183: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 184: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 185: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 186: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 187: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 188: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 189: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 190: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 191: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 192: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 193: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 194: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 195: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 196: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 197: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 198: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 199: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 200: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 201: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 202: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 203: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 204: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 205: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 206: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 207: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 208: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 209: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 210: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 211: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 212: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 213: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 214: tallymq.v1.ResizeClusterReply
+	(*DrainNodeRequest)(nil),              // 215: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 216: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 217: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 218: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 219: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 220: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 221: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 222: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 223: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 224: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 225: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 226: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 227: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 228: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 229: tallymq.v1.Setting
+	(*Grant)(nil),                         // 230: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 231: tallymq.v1.UserKey
+	(*User)(nil),                          // 232: tallymq.v1.User
+	(*UserReply)(nil),                     // 233: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 234: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 235: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 236: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 237: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 238: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 239: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 240: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 241: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 242: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 243: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 244: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 245: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 246: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 247: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 248: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 249: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 250: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 251: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 252: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 253: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 254: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 255: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 256: tallymq.v1.Record
+	(*Delivery)(nil),                      // 257: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 258: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -19655,8 +19991,8 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	36,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
 	37,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
 	45,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	178, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	251, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	182, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	255, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	33,  // 23: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	36,  // 24: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
 	33,  // 25: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
@@ -19678,301 +20014,305 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	67,  // 41: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
 	6,   // 42: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
 	4,   // 43: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	252, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	256, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
 	7,   // 45: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	253, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	253, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	103, // 48: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	252, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	257, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	257, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	107, // 48: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	256, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
 	82,  // 50: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
 	87,  // 51: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
 	92,  // 52: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
 	95,  // 53: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	100, // 54: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	254, // 55: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
-	8,   // 56: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
-	9,   // 57: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	103, // 58: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	103, // 59: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	104, // 60: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	103, // 61: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	114, // 62: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	113, // 63: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	113, // 64: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	124, // 65: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	126, // 66: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	127, // 67: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	124, // 68: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	123, // 69: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	124, // 70: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	128, // 71: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	129, // 72: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	131, // 73: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	131, // 74: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	140, // 75: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	140, // 76: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	140, // 77: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	141, // 78: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	140, // 79: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	141, // 80: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	141, // 81: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	141, // 82: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	141, // 83: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	140, // 84: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	141, // 85: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	141, // 86: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	158, // 87: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	159, // 88: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
-	10,  // 89: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	158, // 90: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	158, // 91: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	164, // 92: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	181, // 93: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	179, // 94: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	178, // 95: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	177, // 96: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	168, // 97: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	168, // 98: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	165, // 99: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	166, // 100: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	167, // 101: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	251, // 102: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	169, // 103: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
-	172, // 104: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	175, // 105: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	176, // 106: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	180, // 107: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	195, // 108: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	186, // 109: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
-	11,  // 110: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	195, // 111: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	159, // 112: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	196, // 113: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	12,  // 114: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	13,  // 115: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	14,  // 116: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	198, // 117: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	197, // 118: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	198, // 119: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	197, // 120: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	198, // 121: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	197, // 122: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	198, // 123: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	198, // 124: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	198, // 125: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	197, // 126: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	197, // 127: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	198, // 128: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	197, // 129: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	158, // 130: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	225, // 131: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	227, // 132: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	226, // 133: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	228, // 134: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	140, // 135: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	140, // 136: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	228, // 137: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	226, // 138: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	226, // 139: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	15,  // 140: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
-	15,  // 141: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	226, // 142: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
-	15,  // 143: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
-	19,  // 144: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	21,  // 145: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
-	23,  // 146: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	29,  // 147: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
-	25,  // 148: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	27,  // 149: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	39,  // 150: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	41,  // 151: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
-	43,  // 152: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
-	47,  // 153: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	49,  // 154: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	51,  // 155: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	53,  // 156: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	55,  // 157: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	57,  // 158: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	59,  // 159: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	60,  // 160: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	71,  // 161: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	63,  // 162: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	64,  // 163: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	61,  // 164: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	69,  // 165: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	74,  // 166: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	90,  // 167: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	101, // 168: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	76,  // 169: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	78,  // 170: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	105, // 171: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	107, // 172: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	109, // 173: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	111, // 174: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	80,  // 175: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	83,  // 176: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	85,  // 177: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	88,  // 178: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	115, // 179: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	118, // 180: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	116, // 181: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	120, // 182: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	122, // 183: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	125, // 184: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	132, // 185: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	133, // 186: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	136, // 187: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	134, // 188: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	138, // 189: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	142, // 190: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	144, // 191: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	146, // 192: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	148, // 193: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	150, // 194: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	152, // 195: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	154, // 196: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	237, // 197: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	238, // 198: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	230, // 199: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	241, // 200: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	240, // 201: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	233, // 202: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	235, // 203: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	236, // 204: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	231, // 205: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	232, // 206: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	243, // 207: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	244, // 208: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	245, // 209: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	247, // 210: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	249, // 211: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	156, // 212: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	160, // 213: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	162, // 214: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	170, // 215: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	173, // 216: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	184, // 217: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	187, // 218: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	189, // 219: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	191, // 220: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	182, // 221: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	193, // 222: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	199, // 223: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	201, // 224: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	203, // 225: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	205, // 226: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	207, // 227: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	209, // 228: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	211, // 229: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	213, // 230: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	215, // 231: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	98,  // 232: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	93,  // 233: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	96,  // 234: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	217, // 235: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	219, // 236: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	221, // 237: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	223, // 238: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	20,  // 239: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	22,  // 240: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	24,  // 241: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	30,  // 242: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
-	26,  // 243: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	28,  // 244: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	40,  // 245: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	42,  // 246: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	44,  // 247: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	48,  // 248: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	50,  // 249: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	52,  // 250: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	54,  // 251: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	56,  // 252: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	58,  // 253: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	72,  // 254: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	72,  // 255: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	72,  // 256: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	65,  // 257: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	65,  // 258: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	62,  // 259: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	70,  // 260: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	75,  // 261: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	91,  // 262: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	102, // 263: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	77,  // 264: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	79,  // 265: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	106, // 266: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	108, // 267: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	110, // 268: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	112, // 269: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	81,  // 270: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	84,  // 271: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	86,  // 272: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	89,  // 273: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	117, // 274: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	119, // 275: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	117, // 276: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	121, // 277: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	123, // 278: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	130, // 279: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	135, // 280: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	135, // 281: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	137, // 282: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	135, // 283: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	139, // 284: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	143, // 285: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	145, // 286: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	147, // 287: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	149, // 288: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	151, // 289: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	153, // 290: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	155, // 291: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	239, // 292: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	239, // 293: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	229, // 294: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	242, // 295: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	229, // 296: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	234, // 297: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	229, // 298: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	229, // 299: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	229, // 300: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	229, // 301: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	229, // 302: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	229, // 303: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	246, // 304: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	248, // 305: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	250, // 306: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	157, // 307: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	161, // 308: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	163, // 309: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	171, // 310: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	174, // 311: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	185, // 312: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	188, // 313: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	190, // 314: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	192, // 315: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	183, // 316: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	194, // 317: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	200, // 318: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	202, // 319: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	204, // 320: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	206, // 321: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	208, // 322: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	210, // 323: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	212, // 324: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	214, // 325: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	216, // 326: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	99,  // 327: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	94,  // 328: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	97,  // 329: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	218, // 330: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	220, // 331: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	222, // 332: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	224, // 333: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	239, // [239:334] is the sub-list for method output_type
-	144, // [144:239] is the sub-list for method input_type
-	144, // [144:144] is the sub-list for extension type_name
-	144, // [144:144] is the sub-list for extension extendee
-	0,   // [0:144] is the sub-list for field type_name
+	101, // 54: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	104, // 55: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	258, // 56: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	8,   // 57: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
+	9,   // 58: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
+	107, // 59: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	107, // 60: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	108, // 61: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	107, // 62: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	118, // 63: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	117, // 64: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	117, // 65: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	128, // 66: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	130, // 67: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	131, // 68: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	128, // 69: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	127, // 70: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	128, // 71: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	132, // 72: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	133, // 73: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	135, // 74: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	135, // 75: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	144, // 76: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	144, // 77: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	144, // 78: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	145, // 79: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	144, // 80: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	145, // 81: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	145, // 82: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	145, // 83: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	145, // 84: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	144, // 85: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	145, // 86: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	145, // 87: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	162, // 88: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	163, // 89: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	10,  // 90: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
+	162, // 91: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	162, // 92: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	168, // 93: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	185, // 94: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	183, // 95: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	182, // 96: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	181, // 97: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	172, // 98: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	172, // 99: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	169, // 100: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	98,  // 101: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	170, // 102: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	171, // 103: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	255, // 104: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	173, // 105: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
+	176, // 106: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	179, // 107: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	180, // 108: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	184, // 109: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	199, // 110: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	190, // 111: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	11,  // 112: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
+	199, // 113: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	163, // 114: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	200, // 115: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	12,  // 116: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	13,  // 117: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	14,  // 118: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	202, // 119: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	201, // 120: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	202, // 121: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	201, // 122: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	202, // 123: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	201, // 124: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	202, // 125: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	202, // 126: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	202, // 127: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	201, // 128: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	201, // 129: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	202, // 130: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	201, // 131: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	162, // 132: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	229, // 133: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	231, // 134: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	230, // 135: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	232, // 136: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	144, // 137: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	144, // 138: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	232, // 139: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	230, // 140: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	230, // 141: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	15,  // 142: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
+	15,  // 143: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
+	230, // 144: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	15,  // 145: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
+	19,  // 146: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	21,  // 147: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
+	23,  // 148: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	29,  // 149: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
+	25,  // 150: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	27,  // 151: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	39,  // 152: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	41,  // 153: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
+	43,  // 154: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
+	47,  // 155: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	49,  // 156: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	51,  // 157: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	53,  // 158: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	55,  // 159: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	57,  // 160: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	59,  // 161: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	60,  // 162: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	71,  // 163: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	63,  // 164: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	64,  // 165: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	61,  // 166: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	69,  // 167: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	74,  // 168: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	90,  // 169: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	105, // 170: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	76,  // 171: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	78,  // 172: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	109, // 173: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	111, // 174: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	113, // 175: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	115, // 176: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	80,  // 177: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	83,  // 178: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	85,  // 179: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	88,  // 180: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	119, // 181: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	122, // 182: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	120, // 183: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	124, // 184: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	126, // 185: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	129, // 186: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	136, // 187: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	137, // 188: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	140, // 189: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	138, // 190: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	142, // 191: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	146, // 192: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	148, // 193: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	150, // 194: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	152, // 195: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	154, // 196: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	156, // 197: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	158, // 198: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	241, // 199: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	242, // 200: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	234, // 201: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	245, // 202: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	244, // 203: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	237, // 204: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	239, // 205: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	240, // 206: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	235, // 207: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	236, // 208: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	247, // 209: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	248, // 210: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	249, // 211: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	251, // 212: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	253, // 213: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	160, // 214: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	164, // 215: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	166, // 216: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	174, // 217: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	177, // 218: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	188, // 219: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	191, // 220: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	193, // 221: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	195, // 222: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	186, // 223: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	197, // 224: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	203, // 225: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	205, // 226: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	207, // 227: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	209, // 228: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	211, // 229: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	213, // 230: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	215, // 231: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	217, // 232: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	219, // 233: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	102, // 234: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	93,  // 235: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	96,  // 236: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	99,  // 237: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	221, // 238: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	223, // 239: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	225, // 240: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	227, // 241: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	20,  // 242: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	22,  // 243: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	24,  // 244: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	30,  // 245: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
+	26,  // 246: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	28,  // 247: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	40,  // 248: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	42,  // 249: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	44,  // 250: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	48,  // 251: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	50,  // 252: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	52,  // 253: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	54,  // 254: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	56,  // 255: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	58,  // 256: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	72,  // 257: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	72,  // 258: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	72,  // 259: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	65,  // 260: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	65,  // 261: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	62,  // 262: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	70,  // 263: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	75,  // 264: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	91,  // 265: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	106, // 266: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	77,  // 267: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	79,  // 268: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	110, // 269: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	112, // 270: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	114, // 271: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	116, // 272: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	81,  // 273: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	84,  // 274: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	86,  // 275: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	89,  // 276: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	121, // 277: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	123, // 278: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	121, // 279: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	125, // 280: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	127, // 281: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	134, // 282: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	139, // 283: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	139, // 284: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	141, // 285: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	139, // 286: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	143, // 287: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	147, // 288: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	149, // 289: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	151, // 290: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	153, // 291: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	155, // 292: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	157, // 293: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	159, // 294: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	243, // 295: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	243, // 296: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	233, // 297: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	246, // 298: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	233, // 299: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	238, // 300: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	233, // 301: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	233, // 302: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	233, // 303: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	233, // 304: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	233, // 305: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	233, // 306: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	250, // 307: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	252, // 308: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	254, // 309: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	161, // 310: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	165, // 311: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	167, // 312: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	175, // 313: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	178, // 314: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	189, // 315: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	192, // 316: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	194, // 317: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	196, // 318: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	187, // 319: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	198, // 320: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	204, // 321: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	206, // 322: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	208, // 323: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	210, // 324: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	212, // 325: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	214, // 326: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	216, // 327: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	218, // 328: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	220, // 329: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	103, // 330: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	94,  // 331: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	97,  // 332: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	100, // 333: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	222, // 334: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	224, // 335: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	226, // 336: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	228, // 337: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	242, // [242:338] is the sub-list for method output_type
+	146, // [146:242] is the sub-list for method input_type
+	146, // [146:146] is the sub-list for extension type_name
+	146, // [146:146] is the sub-list for extension extendee
+	0,   // [0:146] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -19986,18 +20326,18 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[20].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[27].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[50].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[82].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[117].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[124].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[148].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[162].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[86].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[121].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[128].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[152].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[166].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      16,
-			NumMessages:   235,
+			NumMessages:   239,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
