@@ -14,6 +14,7 @@ from tests.cluster.nemesis import (
     SlowDisk,
 )
 from tests.cluster.nemesis_disks import HungDisk, ThrottledDisk
+from tests.cluster.nemesis_flood import Flood
 from tests.cluster.nemesis_members import Member
 from tests.cluster.nemesis_network import Bridge, Half, Hidden, Loss, OneWay, Ring, SlowLink
 from tests.cluster.nemesis_servers import CutOffGateway, KillGateway, KillSecondSite, PauseGateway
@@ -39,6 +40,7 @@ ALL: tuple[type[Nemesis], ...] = (
     ClockBehind,
     RollingRestart,
     Member,
+    Flood,
 )
 NEMESES: dict[str, type[Nemesis]] = {kind.name: kind for kind in ALL}
 PRODUCT: tuple[type[Nemesis], ...] = (
