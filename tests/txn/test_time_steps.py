@@ -6,13 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.reconciliation import Scan, Scanner
-from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX, PAGE, PROPORTIONAL_GRACE_VERSION
-from tallymq.txn.metadata import versioning
+from tallymq.txn.maintenance.time_steps import GRACE_MS, JUMPS_MAX, PAGE
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection, RequestRepeated, Stored
-from tallymq.txn.model.types import Batch, Coordinator, Identity, Participant, Request
+from tallymq.txn.model.types import MACHINE_VERSION_15, Batch, Coordinator, Identity, Participant, Request
 from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 
@@ -114,9 +113,7 @@ def test_a_delay_that_a_jump_ends_waits_for_a_correction(shard, is_undone):
 
 
 def upgrade(shard):
-    draft = Draft(shard.view, shard.index, shard.now_ms, metadata_shard=False)
-    versioning.raise_version(draft, c.RaiseVersion(PROPORTIONAL_GRACE_VERSION))
-    shard.view.fold(draft.effects())
+    shard.do(c.RaiseVersion(MACHINE_VERSION_15))
 
 
 @pytest.mark.parametrize(("jump_ms", "wait_ms"), [(120_000, 41), (8 * HOUR_MS, 10_000), (8 * DAY_MS, GRACE_MS)])

@@ -13,13 +13,12 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption.in_flight import delete_range, put_range
 from tallymq.txn.messages import check_schedule
-from tallymq.txn.metadata import versioning
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import CheckSent, RecordChecks, StepTime
 from tallymq.txn.model.draft import Draft, decode, encode
 from tallymq.txn.model.outcomes import Done
 from tallymq.txn.model.state import CursorState, DelayedState, HalfState, InFlightRange, Jump, Mark
-from tallymq.txn.model.types import Struct
+from tallymq.txn.model.types import MACHINE_VERSION_15, Struct
 from tallymq.txn.mqtt import layout, sessions
 
 JUMPS_MAX = 64
@@ -27,7 +26,6 @@ GRACE_MS = 30_000
 """The longest wait of delayed messages that a jump has made due. Clocks that booted wrong are usually right by then."""
 FULL_GRACE_JUMP_MS = 24 * 60 * 60 * 1000
 """A shorter jump is more likely a restart or a suspend, and could deliver less early, so its wait is in proportion."""
-PROPORTIONAL_GRACE_VERSION = 15
 PAGE = 256
 """The most keys of one kind that an entry visits after a step back."""
 
@@ -75,7 +73,7 @@ def step(draft: Draft, command: StepTime) -> Done:
 
 def _new_grace_ms(draft: Draft, command: StepTime) -> int | None:
     """Return the wait after a new jump. The wait never ends before that of the previous jump."""
-    if versioning.known(draft) < PROPORTIONAL_GRACE_VERSION:
+    if draft.machine_version() < MACHINE_VERSION_15:
         return None
     grace_ms = GRACE_MS * (command.to_ms - command.from_ms) // FULL_GRACE_JUMP_MS
     if earlier := jumps.state_of(draft).jumps:
