@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from tallymq._backup.manifest import Manifest, time_of
 
 CLOCK_NOISE_MS = 60_000
-"""A smaller change in the difference between two clocks is not taken for a jump."""
+"""A smaller difference between two clocks, or a smaller change in it, is not taken for a wrong clock."""
 
 
 def next_time_ms(ids: Iterable[str], now_ms: int) -> int:
@@ -30,7 +30,7 @@ def corrected(ids: Sequence[str], manifests: Iterable[Manifest], now_ms: int) ->
     """Move each backup that a version before 0.5.0 dated in the future before those with more progress."""
     order = list(ids)
     by_clock = [each for each in manifests if each.clock is None]
-    for future in (each for each in by_clock if each.time_ms > now_ms):
+    for future in (each for each in by_clock if each.time_ms > now_ms + CLOCK_NOISE_MS):
         position = order.index(future.id)
         later = [order.index(each.id) for each in by_clock if _progress(each) > _progress(future)]
         order.insert(min([position, *later]), order.pop(position))

@@ -84,6 +84,11 @@ def test_a_backup_of_a_recreated_cluster_is_the_latest_despite_less_progress(rep
     assert add_backup(repository, in_days=0, index=1, ahead_days=0) == repository.find()
 
 
+def test_a_small_skew_of_clocks_does_not_demote_the_backup_of_a_restored_cluster(repository):
+    add_backup(repository, in_days=-1, index=9)
+    assert add_backup(repository, in_days=30 / 86_400, index=2) == repository.find()
+
+
 @pytest.mark.parametrize(("ahead_days", "kept"), [(0, 2), (10, 3), (-10, 2)])
 def test_a_jump_of_the_clock_does_not_age_backups(backup, repository, ahead_days, kept):
     add_backup(repository, in_days=0, index=2, ahead_days=ahead_days)
