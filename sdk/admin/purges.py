@@ -30,7 +30,7 @@ class TopicPurge:
         kept_in_doubt: Transactions in doubt, which stay.
         kept_held: Decided messages that wait behind those transactions, and stay too.
         kept_delayed: Delayed messages that stay.
-        kept_undated: Those of them that no time selects, because they were published before the upgrade to 0.5.0.
+        kept_undated: Those of them without a reliable time: they predate 0.5.0, or a step back of the shard's time.
     """
 
     topic: str

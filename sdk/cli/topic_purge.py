@@ -86,4 +86,4 @@ def _print(printer: Printer, done: TopicPurge, *, dry_run: bool) -> None:
         advice = "" if done.delayed else " To purge those, use --delayed."
         printer.say(f"{done.kept_delayed:,} delayed messages stay.{advice}")
     if done.kept_undated:
-        printer.say(f"{done.kept_undated:,} of them predate version 0.5.0: only a purge without times removes those.")
+        printer.say(f"{done.kept_undated:,} of them have no reliable time. A purge without times removes those.")

@@ -144,6 +144,29 @@ def test_delayed_messages_are_purged_by_when_they_were_published(one_queue):
     assert (queue.info.next_offset, queue.info.delayed) == (4, 0)
 
 
+def test_a_delayed_transaction_that_was_in_doubt_at_the_preview_stays(one_queue):
+    queue = one_queue()
+    queue.publish(1, delay_ms=500, half=True)
+    previewed = queue.index
+    queue.do(c.Decide("p", "", "call", (c.Decision(previewed, 0, 1, previewed - 1, 1, 0),)))
+    assert purge_delayed(queue, last_index=previewed) == 0
+    assert purge_delayed(queue) == 1
+
+
+def test_since_spares_an_older_message_that_was_published_while_the_time_was_ahead(one_queue):
+    def step(step_ms):
+        queue.now_ms += step_ms
+        queue.do(c.StepTime(queue.now_ms - step_ms, queue.now_ms))
+
+    queue = one_queue()
+    step(60_000)
+    queue.publish(1, delay_ms=500)
+    step(-60_000)
+    queue.publish(2, 3, delay_ms=500)
+    assert purge_delayed(queue, since_ms=queue.now_ms) == 2
+    assert purge_delayed(queue) == 1
+
+
 def test_no_time_selects_a_message_that_was_delayed_before_version_15(one_queue):
     queue = one_queue(version=14)
     queue.publish(1, 2, delay_ms=500)

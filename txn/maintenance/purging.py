@@ -26,7 +26,7 @@ from tallymq.txn.maintenance import trimming
 from tallymq.txn.messages import cancellation
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.messages.transaction import append_visible
-from tallymq.txn.model import bits, keys
+from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import PurgeDelayed, PurgeQueue, TrimQueue
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Purged, QueueTrimmed, Rejection
@@ -149,11 +149,19 @@ def delayed_page(draft: Draft, command: PurgeDelayed) -> DelayedPage:
             return DelayedPage(selected, messages, undated, key.removeprefix(prefix))
         count = bits.unpack(state.selected).bit_count()
         examined += count
-        if state.source.reference.index > command.last_index:
+        if (state.added_index or state.source.reference.index) > command.last_index:
             continue
-        if not state.published_ms and (command.since_ms or command.before_ms):
+        if _is_undated(draft, command, state):
             undated += count
         elif command.since_ms <= state.published_ms < (command.before_ms or keys.NUMBER_MAX):
             selected.append((key, state))
             messages += count
     return DelayedPage(selected, messages, undated, b"")
+
+
+def _is_undated(draft: Draft, command: PurgeDelayed, state: DelayedState) -> bool:
+    """Return whether records lack a time, or may pass `since_ms` only because the shard's time was ahead."""
+    if not state.published_ms:
+        return bool(command.since_ms or command.before_ms)
+    clock = jumps.state_of(draft)
+    return state.source.reference.index < clock.back_index and clock.lowest_ms < command.since_ms <= state.published_ms

@@ -40,14 +40,16 @@ def delay(
     queue_id = keys.queue_id_of(queue.topic_id, number)
     reference = source.reference
     kept, is_indexed = 0, delayed_index.is_enabled(draft)
-    published_ms = published_ms if draft.machine_version() >= MACHINE_VERSION_15 else 0
+    is_dated = draft.machine_version() >= MACHINE_VERSION_15
     for due_ms, selected in later.items():
         key = keys.delayed_key(queue_id, due_ms, reference.index, reference.batch)
         before = draft.get(key, DelayedState)
         known = bits.unpack(before.selected) if before is not None else 0
         packed = _merged(before.key_hashes if before is not None else b"", known, selected, key_hashes)
         stored = placement.narrowed(source, known | selected) if len(source.priorities) > 1 else source
-        after = DelayedState(topic, bits.pack(known | selected), stored, packed, published_ms)
+        after = DelayedState(topic, bits.pack(known | selected), stored, packed)
+        if is_dated:
+            after = replace(after, published_ms=published_ms, added_index=draft.index)
         usage.put(draft, key, before, after)
         queue = recounted(queue, before, after)
         if before is None:

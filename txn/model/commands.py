@@ -1035,7 +1035,7 @@ class PurgeQueue(BaseCommand, frozen=True, tag=260):
 
 
 class PurgeDelayed(BaseCommand, frozen=True, tag=261):
-    """Any shard: cancel delayed messages that were stored up to entry `last_index`, in [`since_ms`, `before_ms`).
+    """Any shard: cancel messages that were delayed up to entry `last_index`, published in [`since_ms`, `before_ms`).
 
     A time of 0 sets no bound. It examines about `limit` messages from `start` on; the result has the next `start`.
     """

@@ -288,6 +288,8 @@ class DelayedState(Struct, frozen=True):
     key_hashes: bytes = b""
     published_ms: int = 0
     """When the batch was published or prepared; 0 if it was delayed before state machine version 15."""
+    added_index: int = 0
+    """The entry that last added records, by a publish or a commit; 0 before state machine version 15."""
 
 
 class DelayedId(Struct, frozen=True):
