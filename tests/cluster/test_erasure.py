@@ -84,3 +84,19 @@ def test_retained_messages_and_decided_transactions_are_erased_and_lookups_repor
             cli.run("topic create home --queues 1")
             assert tally.admin.trace_message("k").is_complete
         assert "damaged" not in node.log.read_text()
+
+
+def test_an_erasure_covers_expired_messages_that_retention_has_yet_to_trim(tmp_path):
+    settings = {**SETTINGS, "retention_interval_ms": 60_000}
+    with Cluster.create(tmp_path, 1, settings) as cluster:
+        cluster.start()
+        (node,) = cluster.nodes
+        cli = Cli(cluster.addresses)
+        cli.run("topic create expired --queues 1 --retention 1s")
+        cli.run("topic create orders --queues 1")
+        publish_together(node, expired=SECRET, orders=b"order")
+        # The message expires during the first erasure, which takes over a second.
+        for _ in range(2):
+            cli.run("cluster erase --yes")
+        assert not files_with(node, SECRET)
+        assert orders_in(cluster) == ["order"]

@@ -14,6 +14,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from msgspec.structs import replace
+
 from tallymq.proto.broker_logic.validation import check_text
 from tallymq.raftlog.maintenance.erasure import ErasureStatus
 from tallymq.service.core.access import Principal
@@ -22,7 +24,10 @@ from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import require_support, require_version
+from tallymq.txn.model.answers import QueueInfo
+from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.draft import reading
+from tallymq.txn.model.outcomes import QueueTrimmed
 from tallymq.txn.model.types import MACHINE_VERSION_15
 from tallymq.txn.mqtt import retained
 from tallymq.txn.queries import lookup
@@ -31,6 +36,7 @@ ID_BYTES_MAX = 64
 IDS_MAX = 64
 """The erasures that a node remembers. Its latest run covers them all."""
 PAGE = 200
+TRIM_BATCHES_MAX = 1_000
 ANSWER_S_MAX = 3.0
 
 CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
@@ -76,7 +82,31 @@ class ErasureAdmin:
             raise Refused(Error.METADATA_BEHIND, f"shard {shard}")
         await require_version(self._cluster, led, MACHINE_VERSION_15)
         await self._cluster.catch_up(led)
+        await self._trim_expired(led)
         return led.applied_index
+
+    async def _trim_expired(self, shard: Shard) -> None:
+        """Trim what has expired by now, because the next retention scan may come after the erasure's marks."""
+        now_ms = shard.clock.recorded_ms
+        after = ("", 0)
+        while queues := lookup.queues(shard.view, *after, PAGE):
+            for queue in queues:
+                await self._trim(shard, queue, now_ms)
+                await self._cluster.query_slice.pause()
+            after = queues[-1].topic, queues[-1].queue
+
+    async def _trim(self, shard: Shard, queue: QueueInfo, now_ms: int) -> None:
+        end_offset = queue.next_offset
+        while not queue.dropping and queue.first_offset < end_offset:
+            until = lookup.trim_until(shard.view, queue.topic, queue.queue, now_ms, TRIM_BATCHES_MAX)
+            if until <= queue.first_offset or lookup.is_held(shard.view, queue.topic, queue.queue):
+                return
+            command = TrimQueue(queue.topic, queue.topic_id, queue.queue, until, TRIM_BATCHES_MAX)
+            result = await self._cluster.require(shard, command)
+            # The retention scan may have trimmed these batches first, so only the state tells whether more remain.
+            if not isinstance(result, QueueTrimmed) or result.first_offset <= queue.first_offset:
+                return
+            queue = replace(queue, first_offset=result.first_offset)
 
     async def erase_locally(self, erasure_id: str, indexes: list[int]) -> ErasureStatus | None:
         """Return this node's progress, or None for an unknown id. Given each shard's read index, begin it instead."""
