@@ -44,6 +44,7 @@ from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.records import HEADER_BYTES
+from tallymq.raftlog.wal.recovery import FIRST_ALLOCATION_BYTES
 
 FREE_SHARE = 2
 """The copies of one pass use at most the free space divided by this."""
@@ -173,7 +174,12 @@ class Reclaiming:
             return "the repair of a damaged message"
         if self._log.flushes.pins:
             return "a backup, or the rebuilding of a replica"
-        return "free disk space" if self._lacks_space or self._log.is_full else ""
+        cannot_begin = self._is_erasure_due and not self._may_roll()
+        return "free disk space" if cannot_begin or self._lacks_space or self._log.is_full else ""
+
+    def _may_roll(self) -> bool:
+        """Return whether the disk can replace the newest segment's preallocated space, which a roll abandons."""
+        return self._log.segments.free_bytes() >= self._log.flushes.reserved_bytes + FIRST_ALLOCATION_BYTES
 
     def _begin_erasure(self) -> Iterator[bool]:
         """Start a new segment. Everything that is copied there from the earlier ones is marked after this point."""
@@ -184,6 +190,8 @@ class Reclaiming:
                 # Only this pass can free space.
                 return
             yield False
+        if not self._may_roll():
+            return
         self._is_erasure_due = False
         self._marking.reset()
         self.copier.unerased_records = 0

@@ -257,3 +257,15 @@ def test_damage_to_the_table_is_never_taken_for_a_removal():
         with pytest.raises(BodyDamaged) as raised:
             read_span(SPARSE_START, reader_of(damaged), (2, 3))
         assert raised.type is BodyDamaged
+
+
+def test_an_erasure_leaves_a_full_disk_the_space_that_its_newest_segment_has_reserved(pair):
+    node = pair.a
+    orders = flood(node, 1)
+    node.disk.capacity = node.disk.used_bytes()
+    compaction = erase(node)
+    assert compaction.obstacle == "free disk space"
+    trim_junk(node)
+    node.disk.capacity += 1 << 30
+    assert not run_passes(node, compaction).unerased_bytes
+    assert node.bodies() == orders
