@@ -801,14 +801,21 @@ class RouteRequest(_message.Message):
     topics: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class WatchRoutesRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
 class RouteReply(_message.Message):
-    __slots__ = ("cluster", "nodes", "shards", "topics", "time_ms", "forwards", "epoch")
+    __slots__ = ("cluster", "nodes", "shards", "topics", "time_ms", "forwards", "node", "heartbeat_ms", "spread_ms", "epoch")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
     SHARDS_FIELD_NUMBER: _ClassVar[int]
     TOPICS_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     FORWARDS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    HEARTBEAT_MS_FIELD_NUMBER: _ClassVar[int]
+    SPREAD_MS_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     nodes: _containers.RepeatedCompositeFieldContainer[RouteNode]
@@ -816,16 +823,21 @@ class RouteReply(_message.Message):
     topics: _containers.RepeatedCompositeFieldContainer[RouteTopic]
     time_ms: int
     forwards: bool
+    node: str
+    heartbeat_ms: int
+    spread_ms: int
     epoch: int
-    def __init__(self, cluster: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[RouteNode, _Mapping]]] = ..., shards: _Optional[_Iterable[_Union[RouteShard, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[RouteTopic, _Mapping]]] = ..., time_ms: _Optional[int] = ..., forwards: bool = ..., epoch: _Optional[int] = ...) -> None: ...
+    def __init__(self, cluster: _Optional[str] = ..., nodes: _Optional[_Iterable[_Union[RouteNode, _Mapping]]] = ..., shards: _Optional[_Iterable[_Union[RouteShard, _Mapping]]] = ..., topics: _Optional[_Iterable[_Union[RouteTopic, _Mapping]]] = ..., time_ms: _Optional[int] = ..., forwards: bool = ..., node: _Optional[str] = ..., heartbeat_ms: _Optional[int] = ..., spread_ms: _Optional[int] = ..., epoch: _Optional[int] = ...) -> None: ...
 
 class RouteNode(_message.Message):
-    __slots__ = ("node", "client_address")
+    __slots__ = ("node", "client_address", "disconnected")
     NODE_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    DISCONNECTED_FIELD_NUMBER: _ClassVar[int]
     node: str
     client_address: str
-    def __init__(self, node: _Optional[str] = ..., client_address: _Optional[str] = ...) -> None: ...
+    disconnected: bool
+    def __init__(self, node: _Optional[str] = ..., client_address: _Optional[str] = ..., disconnected: bool = ...) -> None: ...
 
 class RouteShard(_message.Message):
     __slots__ = ("shard", "leader", "term")

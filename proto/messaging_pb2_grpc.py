@@ -105,6 +105,11 @@ class MessagingStub(object):
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.RouteRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_messaging__pb2.RouteReply.FromString,
                 )
+        self.WatchRoutes = channel.unary_stream(
+                '/tallymq.v1.Messaging/WatchRoutes',
+                request_serializer=tallymq_dot_proto_dot_messaging__pb2.WatchRoutesRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_messaging__pb2.RouteReply.FromString,
+                )
 
 
 class MessagingServicer(object):
@@ -237,6 +242,14 @@ class MessagingServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def WatchRoutes(self, request, context):
+        """Sends the nodes and the leaders at once, after each change, and as a heartbeat. The replies have no topics.
+        A server that has lost touch with its cluster ends the stream (NOT_LEADER).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_MessagingServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -328,6 +341,11 @@ def add_MessagingServicer_to_server(servicer, server):
             'Route': grpc.unary_unary_rpc_method_handler(
                     servicer.Route,
                     request_deserializer=tallymq_dot_proto_dot_messaging__pb2.RouteRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_messaging__pb2.RouteReply.SerializeToString,
+            ),
+            'WatchRoutes': grpc.unary_stream_rpc_method_handler(
+                    servicer.WatchRoutes,
+                    request_deserializer=tallymq_dot_proto_dot_messaging__pb2.WatchRoutesRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_messaging__pb2.RouteReply.SerializeToString,
             ),
     }
@@ -643,6 +661,23 @@ class Messaging(object):
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Messaging/Route',
             tallymq_dot_proto_dot_messaging__pb2.RouteRequest.SerializeToString,
+            tallymq_dot_proto_dot_messaging__pb2.RouteReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def WatchRoutes(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(request, target, '/tallymq.v1.Messaging/WatchRoutes',
+            tallymq_dot_proto_dot_messaging__pb2.WatchRoutesRequest.SerializeToString,
             tallymq_dot_proto_dot_messaging__pb2.RouteReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

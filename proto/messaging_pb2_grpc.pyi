@@ -93,6 +93,10 @@ class MessagingStub:
     """Fixes a group's starting position before it consumes."""
     Route: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.RouteRequest, _messaging_pb2.RouteReply]
     """Returns the locations of topics, shards and nodes."""
+    WatchRoutes: _grpc.UnaryStreamMultiCallable[_messaging_pb2.WatchRoutesRequest, _messaging_pb2.RouteReply]
+    """Sends the nodes and the leaders at once, after each change, and as a heartbeat. The replies have no topics.
+    A server that has lost touch with its cluster ends the stream (NOT_LEADER).
+    """
 
 @_typing.type_check_only
 class MessagingAsyncStub(MessagingStub):
@@ -135,6 +139,10 @@ class MessagingAsyncStub(MessagingStub):
     """Fixes a group's starting position before it consumes."""
     Route: _aio.UnaryUnaryMultiCallable[_messaging_pb2.RouteRequest, _messaging_pb2.RouteReply]  # type: ignore[assignment]
     """Returns the locations of topics, shards and nodes."""
+    WatchRoutes: _aio.UnaryStreamMultiCallable[_messaging_pb2.WatchRoutesRequest, _messaging_pb2.RouteReply]  # type: ignore[assignment]
+    """Sends the nodes and the leaders at once, after each change, and as a heartbeat. The replies have no topics.
+    A server that has lost touch with its cluster ends the stream (NOT_LEADER).
+    """
 
 class MessagingServicer(metaclass=_abc_1.ABCMeta):
     """The API for producers and consumers."""
@@ -282,5 +290,15 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.RouteReply, _abc.Awaitable[_messaging_pb2.RouteReply]]:
         """Returns the locations of topics, shards and nodes."""
+
+    @_abc_1.abstractmethod
+    def WatchRoutes(
+        self,
+        request: _messaging_pb2.WatchRoutesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_messaging_pb2.RouteReply], _abc.AsyncIterator[_messaging_pb2.RouteReply]]:
+        """Sends the nodes and the leaders at once, after each change, and as a heartbeat. The replies have no topics.
+        A server that has lost touch with its cluster ends the stream (NOT_LEADER).
+        """
 
 def add_MessagingServicer_to_server(servicer: MessagingServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

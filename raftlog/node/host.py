@@ -293,6 +293,11 @@ class Host:
         """Whether this node was permanently removed from every shard and can be shut down."""
         return self._membership.is_removed
 
+    async def transfer_leaderships(self) -> None:
+        """Transfer the leadership of all shards to other nodes, within a part of `stop_ms_max`."""
+        within_s = self._settings.stop_ms_max / 1000 * TRANSFER_SHARE
+        await transfer_leaderships(self.shards, self.connected_peers(), within_s)
+
     async def stop(self) -> None:
         """Reject new proposals, finish those in flight, flush and close. Bounded by `stop_ms_max`; idempotent."""
         if self._stopping is None:
@@ -504,7 +509,7 @@ class Host:
     async def _stop(self, rejection: ShardStopped, *, clean: bool) -> None:
         if clean:
             bound_s = self._settings.stop_ms_max / 1000
-            await transfer_leaderships(self.shards, self.connected_peers(), bound_s * TRANSFER_SHARE)
+            await self.transfer_leaderships()
             await drain(self.shards, self._committer, bound_s * DRAIN_SHARE)
             self._halt(rejection)
         await self._links.stop()

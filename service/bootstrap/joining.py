@@ -12,7 +12,6 @@ import socket
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from importlib.metadata import version
 from pathlib import Path
 
 from cryptography import x509
@@ -33,6 +32,7 @@ from tallymq.service.config.loading import SETTINGS, load
 from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings, SettingsError
 from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import BadValue, parse_address, parse_value, read_addresses, unreadable
+from tallymq.service.version import VERSION
 from tallymq.txn.model.types import STATE_MACHINE_VERSION
 
 CLUSTER_SETTINGS = ("cluster", "members", "joins", "shards", "copies")
@@ -205,7 +205,7 @@ def _request(settings: ServerSettings, token: Token, key: ec.EllipticCurvePrivat
         certificate_request=builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM).decode(),
         client_address=str(settings.advertise or settings.listen),
         peer_address=str(settings.listen_peers),
-        version=version("tallymq"),
+        version=VERSION,
         format_version=FORMAT_VERSION,
         format_version_max=PARTIAL_REPLICATION_FORMAT_VERSION,
         machine_version=STATE_MACHINE_VERSION,

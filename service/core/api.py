@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from tallymq.service.core.access import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.clients.registry import Clients
 from tallymq.service.core.consume.subscription import Subscription
@@ -13,6 +14,8 @@ from tallymq.service.core.forwarding.subscription import ForwardedSubscription
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.identity.standing import Standing
 from tallymq.service.core.quotas.connections import Connections
+from tallymq.service.core.revocation import SharedRechecks
+from tallymq.service.core.route_feed import RouteFeed
 from tallymq.service.core.simple.broker import SimpleBroker
 
 AnyBroker = Broker | ForwardingBroker
@@ -49,7 +52,14 @@ class Core:
         self.simple = SimpleBroker(forwarding)
         """Serves whole messages, and hides shards and queues."""
         self.connections = Connections(self.broker.connection_quotas, forwarding.metrics)
+        self.route_feed = RouteFeed(forwarding.directory, local.node if local else "")
+        self.route_access = SharedRechecks[Principal](self.broker.route)
+        self.produce_access = SharedRechecks[Principal](self._check_producer)
         self.node = forwarding.node
         self.cluster_name = forwarding.cluster_name
         self.metrics = forwarding.metrics
         self.draining = forwarding.draining
+
+    async def _check_producer(self, principal: Principal) -> None:
+        if principal.name:
+            await self.broker.check_producer(principal)

@@ -112,7 +112,7 @@ class Messaging:
 
     async def watch(self, principal: Principal, group: str, topic: str, shards: Sequence[int], wait_ms: int) -> None:
         """Return once a fetch may find new messages on these shards, which this node must lead, or after `wait_ms`."""
-        await self._consumers.watches.wait(group, topic, shards, wait_ms)
+        await self._consumers.watches.wait(group, topic, shards, wait_ms, competes=True)
 
     async def watch_handler(
         self, principal: Principal, group: str, topic: str, handler: Handler, wait_ms: int

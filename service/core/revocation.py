@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import Context
+from typing import Generic, TypeVar
 
 from tallymq.service.core.errors import Error, Refused
 
@@ -15,9 +17,10 @@ RECHECK_S = 2.0
 Authorize = Callable[[], object]
 """Raises Refused once the call is no longer allowed."""
 End = Callable[[Refused], None]
+Caller = TypeVar("Caller")
 
 
-async def until_denied(check: Callable[[], Awaitable[None]], is_due: Callable[[], bool] = lambda: True) -> Refused:
+async def until_denied(check: Callable[[], Awaitable[object]], is_due: Callable[[], bool] = lambda: True) -> Refused:
     """Call `check` every `RECHECK_S` while `is_due`, and return its first denial. Other errors are ignored."""
     while True:
         await asyncio.sleep(RECHECK_S)
@@ -27,6 +30,32 @@ async def until_denied(check: Callable[[], Awaitable[None]], is_due: Callable[[]
         except Refused as refused:
             if refused.name in (Error.UNAUTHENTICATED, Error.PERMISSION_DENIED):
                 return refused
+
+
+class SharedRechecks(Generic[Caller]):
+    """Runs `until_denied` once for all streams of a caller, so that an idle stream has no timer and makes no calls."""
+
+    def __init__(self, check: Callable[[Caller], Awaitable[object]]) -> None:
+        self._check = check
+        self._tasks: dict[Caller, asyncio.Task[Refused]] = {}
+        self._streams = Counter[asyncio.Task[Refused]]()
+
+    @contextmanager
+    def watch(self, caller: Caller) -> Iterator[asyncio.Future[Refused]]:
+        """Yield a future that gets the caller's denial. Other streams share it, so do not cancel it."""
+        task = self._tasks.get(caller)
+        if task is None or task.done():
+            task = self._tasks[caller] = asyncio.create_task(until_denied(lambda: self._check(caller)))
+        self._streams[task] += 1
+        try:
+            yield task
+        finally:
+            self._streams[task] -= 1
+            if not self._streams[task]:
+                task.cancel()
+                del self._streams[task]
+                if self._tasks.get(caller) is task:
+                    del self._tasks[caller]
 
 
 class OpenCalls:

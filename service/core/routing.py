@@ -24,6 +24,11 @@ async def find_route(cluster: Cluster, topics: Sequence[str]) -> Route:
     names = list(dict.fromkeys(topics))
     if unknown := [name for name in names if cluster.find_topic(name) is None]:
         await _confirm_unknown(cluster, unknown)
+    return local_route(cluster, names)
+
+
+def local_route(cluster: Cluster, names: Sequence[str] = ()) -> Route:
+    """Return what this node knows now, with those of the named topics that it has."""
     return Route(
         cluster.name,
         cluster.nodes,

@@ -64,14 +64,15 @@ class SharedTimeSlice:
 
 
 class Pace:
-    """Limits the frame bytes that a node handles per iteration. FIFO, so small frames cannot starve a large one."""
+    """Limits the work per iteration, by default in frame bytes. FIFO, so small frames cannot starve a large one."""
 
-    def __init__(self) -> None:
+    def __init__(self, budget: int = ITERATION_BYTES_MAX) -> None:
+        self._budget = budget
         self._taken = 0
         self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
 
     async def wait(self, size: int) -> None:
-        """Return at once, or in a later iteration if this one's byte budget is used up."""
+        """Return at once, or in a later iteration if this one's budget is used up."""
         if self._waiting or not self._has_capacity(size):
             admitted = asyncio.get_running_loop().create_future()
             self._waiting.append((size, admitted))
@@ -80,7 +81,7 @@ class Pace:
             self._take(size)
 
     def _has_capacity(self, size: int) -> bool:
-        return not self._taken or self._taken + size <= ITERATION_BYTES_MAX
+        return not self._taken or self._taken + size <= self._budget
 
     def _take(self, size: int) -> None:
         if not self._taken:

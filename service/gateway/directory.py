@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import xxhash
 from msgspec import Struct, field
@@ -84,6 +84,7 @@ class GatewayDirectory:
         self._rpc = rpc
         self._on_nodes = on_nodes
         self._epoch = 0
+        self._polled_route: Route | None = None
         self._topics: dict[str, TopicInfo] = {}
         self._clock_offset_ms = 0.0
         self._polled_s = -FRESH_S * 2
@@ -97,6 +98,14 @@ class GatewayDirectory:
         """Return a shard's leader, or "" if it is unknown or has no link."""
         leader = self._redirects.get(shard, self.leaders.get(shard, ""))
         return leader if leader in self._rpc.peers() else ""
+
+    def route(self) -> Route | None:
+        """Return the route of the last poll, if that is recent."""
+        return self._polled_route if self.is_fresh else None
+
+    def connected_nodes(self) -> Collection[str]:
+        """Return the linked nodes."""
+        return self._rpc.peers()
 
     def is_enough(self, peer_count: int) -> bool:
         """Return whether there is any node to ask."""
@@ -165,6 +174,7 @@ class GatewayDirectory:
         versions = {name: version_of(topic) for name, topic in self._topics.items()}
         update: RouteUpdate = await self._rpc.call(node, METHOD, POLL, versions, self.is_fresh and not self._failed)
         self._polled_s = time.monotonic()
+        self._polled_route = update.route
         self.revoked(update.revocations)
         self.learn(update.route, node)
         for name in update.stale_topics:

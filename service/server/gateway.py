@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from importlib.metadata import version
 from random import SystemRandom
 from typing import Any, cast
 
@@ -37,6 +36,7 @@ from tallymq.service.gateway.standing import RemoteStanding
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.components import Components, Step, in_background
 from tallymq.service.server.serving import Serving
+from tallymq.service.version import VERSION
 
 QUIET_S = 2.0
 """How long a starting gateway waits before it prints what it is waiting for."""
@@ -54,7 +54,7 @@ class Gateway:
         self.reloader = Reloader(settings)
         self._started_s = time.monotonic()
         self._clients = client_rules(settings)
-        self._version = version("tallymq")
+        self._version = VERSION
         self._metrics = Metrics()
         self._serving = Serving(settings, self._metrics, self._report, self.reloader)
         self._links = NodeLinks(settings, self._hello, self)

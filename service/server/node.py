@@ -7,7 +7,6 @@ import contextlib
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from importlib.metadata import version
 from random import SystemRandom
 from typing import Any
 
@@ -34,9 +33,12 @@ from tallymq.service.server.events import Events
 from tallymq.service.server.gauges import add_log_gauges, add_scrub_gauges
 from tallymq.service.server.serving import Serving
 from tallymq.service.server.wiring import Parts
+from tallymq.service.version import VERSION
 
 READY_S_MAX = 2.5
 """How long a standalone node waits to lead its shards before it reports that it is ready."""
+CROWDED_CALLS = 200
+"""Ending this many open calls and streams takes about as long as a leadership transfer."""
 
 
 StartHost = Callable[[HostSettings, HostListener, str], Awaitable[Any]]
@@ -72,6 +74,14 @@ class Node:
         """Return once clients are served. Raises StartFailedError, SettingsError, or an error of the host."""
         await self._components.start()
 
+    async def step_down_if_crowded(self) -> None:
+        """Before a drain that will take long, transfer the leaderships: a draining leader serves no new call.
+
+        A node with few calls keeps them until it stops, so that the calls in flight finish where they began.
+        """
+        if self.parts is not None and self.parts.core.draining.in_flight >= CROWDED_CALLS:
+            await self.host.transfer_leaderships()
+
     async def drain(self, grace_s: float) -> None:
         """Reject new calls, and wait up to `grace_s` for those in flight."""
         await self._serving.drain(grace_s)
@@ -104,7 +114,7 @@ class Node:
         self.address, self.api_url = self._serving.grpc.address, self._serving.http.api_url
 
     async def _open_host(self) -> None:
-        self.host = await self._start_host(host_settings(self.settings), self.events, version("tallymq"))
+        self.host = await self._start_host(host_settings(self.settings), self.events, VERSION)
         await self._wait_for_leadership()
 
     async def _close_host(self) -> None:

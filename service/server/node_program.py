@@ -101,6 +101,7 @@ async def run(settings: ServerSettings, supervisor: Supervisor | None = None, or
         await node.stop(grace_s=0)
         return FAILURE
     log.info("stopping", node=settings.node, drain_ms_max=settings.drain_ms_max)
+    await node.step_down_if_crowded()
     if supervisor is not None:
         await node.drain(settings.drain_ms_max / 1_000)
         await supervisor.wait_for_others()

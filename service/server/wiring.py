@@ -165,6 +165,7 @@ class Parts:
         authenticator = Authenticator(access.verifier.verify, settings.login_failures_per_second)
         core = Core(forwarding, authenticator, access.standing, admin_handlers, broker)
         serve_clients(self.rpc, core.clients)
+        self.events.peer_disconnected.subscribe(lambda _: core.route_feed.wake())
         return broker, core
 
     def _build_admin(self, settings: ServerSettings, reloader: Reloader, authority: Authority | None) -> Administration:
@@ -195,7 +196,7 @@ class Parts:
                 # A new leader wakes all the dispatchers of its shard.
                 if self.cluster.shards[shard].is_leader:
                     self.data.delivery.grew(effect.topic, effect.queue, effect.group)
-                self.data.consumers.watches.grew(shard, effect.topic, effect.group)
+                self.data.consumers.watches.grew(shard, effect.topic, effect.queue, effect.group)
                 self.cluster.queue_grew(effect.topic, effect.queue)
             elif isinstance(effect, ChecksDue):
                 self.data.checks.due(shard, (effect.producer_group, effect.principal), effect.due_ms)

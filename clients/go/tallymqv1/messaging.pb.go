@@ -5202,6 +5202,43 @@ func (x *RouteRequest) GetTopics() []string {
 	return nil
 }
 
+// Opens a stream of routes.
+type WatchRoutesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchRoutesRequest) Reset() {
+	*x = WatchRoutesRequest{}
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchRoutesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchRoutesRequest) ProtoMessage() {}
+
+func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
+func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
+}
+
 // Routing metadata from the responding node's local state. It may be stale, so a new topic may be missing.
 type RouteReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5218,6 +5255,14 @@ type RouteReply struct {
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// True if the responding node honours the metadata key `tallymq-forward`.
 	Forwards bool `protobuf:"varint,6,opt,name=forwards,proto3" json:"forwards,omitempty"`
+	// Name of the responding node; empty from a gateway, and before 0.5.0. [text, 0 to 63 bytes]
+	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
+	// Not 0 if the responding server has WatchRoutes. On that stream, the next reply comes within this time.
+	// [ms, 0 to 30,000]
+	HeartbeatMs uint32 `protobuf:"varint,8,opt,name=heartbeat_ms,json=heartbeatMs,proto3" json:"heartbeat_ms,omitempty"`
+	// The time over which clients should spread work that can wait, such as reopening a stream to a node that leads
+	// nothing. It grows with the number of clients. [ms, 0 to 15,000]
+	SpreadMs uint32 `protobuf:"varint,9,opt,name=spread_ms,json=spreadMs,proto3" json:"spread_ms,omitempty"`
 	// When the cluster was last restored or recovered; 0 if it never was. [Unix ms, 0 to 2^63 - 1]
 	Epoch         int64 `protobuf:"varint,100,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -5226,7 +5271,7 @@ type RouteReply struct {
 
 func (x *RouteReply) Reset() {
 	*x = RouteReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5238,7 +5283,7 @@ func (x *RouteReply) String() string {
 func (*RouteReply) ProtoMessage() {}
 
 func (x *RouteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5251,7 +5296,7 @@ func (x *RouteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteReply.ProtoReflect.Descriptor instead.
 func (*RouteReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *RouteReply) GetCluster() string {
@@ -5296,6 +5341,27 @@ func (x *RouteReply) GetForwards() bool {
 	return false
 }
 
+func (x *RouteReply) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RouteReply) GetHeartbeatMs() uint32 {
+	if x != nil {
+		return x.HeartbeatMs
+	}
+	return 0
+}
+
+func (x *RouteReply) GetSpreadMs() uint32 {
+	if x != nil {
+		return x.SpreadMs
+	}
+	return 0
+}
+
 func (x *RouteReply) GetEpoch() int64 {
 	if x != nil {
 		return x.Epoch
@@ -5310,13 +5376,15 @@ type RouteNode struct {
 	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
 	// The address that clients connect to. [host:port, 3 to 261 bytes]
 	ClientAddress string `protobuf:"bytes,2,opt,name=client_address,json=clientAddress,proto3" json:"client_address,omitempty"`
+	// True if the responding server has no connection to the node, and so cannot forward to it.
+	Disconnected  bool `protobuf:"varint,3,opt,name=disconnected,proto3" json:"disconnected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteNode) Reset() {
 	*x = RouteNode{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5328,7 +5396,7 @@ func (x *RouteNode) String() string {
 func (*RouteNode) ProtoMessage() {}
 
 func (x *RouteNode) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5341,7 +5409,7 @@ func (x *RouteNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteNode.ProtoReflect.Descriptor instead.
 func (*RouteNode) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RouteNode) GetNode() string {
@@ -5356,6 +5424,13 @@ func (x *RouteNode) GetClientAddress() string {
 		return x.ClientAddress
 	}
 	return ""
+}
+
+func (x *RouteNode) GetDisconnected() bool {
+	if x != nil {
+		return x.Disconnected
+	}
+	return false
 }
 
 // A shard.
@@ -5373,7 +5448,7 @@ type RouteShard struct {
 
 func (x *RouteShard) Reset() {
 	*x = RouteShard{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5385,7 +5460,7 @@ func (x *RouteShard) String() string {
 func (*RouteShard) ProtoMessage() {}
 
 func (x *RouteShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5398,7 +5473,7 @@ func (x *RouteShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShard.ProtoReflect.Descriptor instead.
 func (*RouteShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RouteShard) GetShard() uint32 {
@@ -5440,7 +5515,7 @@ type RouteTopic struct {
 
 func (x *RouteTopic) Reset() {
 	*x = RouteTopic{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5452,7 +5527,7 @@ func (x *RouteTopic) String() string {
 func (*RouteTopic) ProtoMessage() {}
 
 func (x *RouteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5465,7 +5540,7 @@ func (x *RouteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTopic.ProtoReflect.Descriptor instead.
 func (*RouteTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RouteTopic) GetTopic() string {
@@ -5863,7 +5938,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"LeaseReply\x121\n" +
 	"\aresults\x18\x01 \x03(\x0e2\x17.tallymq.v1.LeaseResultR\aresults\"&\n" +
 	"\fRouteRequest\x12\x16\n" +
-	"\x06topics\x18\x01 \x03(\tR\x06topics\"\xfe\x01\n" +
+	"\x06topics\x18\x01 \x03(\tR\x06topics\"\x14\n" +
+	"\x12WatchRoutesRequest\"\xd2\x02\n" +
 	"\n" +
 	"RouteReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12+\n" +
@@ -5871,11 +5947,15 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x06shards\x18\x03 \x03(\v2\x16.tallymq.v1.RouteShardR\x06shards\x12.\n" +
 	"\x06topics\x18\x04 \x03(\v2\x16.tallymq.v1.RouteTopicR\x06topics\x12\x17\n" +
 	"\atime_ms\x18\x05 \x01(\x03R\x06timeMs\x12\x1a\n" +
-	"\bforwards\x18\x06 \x01(\bR\bforwards\x12\x14\n" +
-	"\x05epoch\x18d \x01(\x03R\x05epoch\"F\n" +
+	"\bforwards\x18\x06 \x01(\bR\bforwards\x12\x12\n" +
+	"\x04node\x18\a \x01(\tR\x04node\x12!\n" +
+	"\fheartbeat_ms\x18\b \x01(\rR\vheartbeatMs\x12\x1b\n" +
+	"\tspread_ms\x18\t \x01(\rR\bspreadMs\x12\x14\n" +
+	"\x05epoch\x18d \x01(\x03R\x05epoch\"j\n" +
 	"\tRouteNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12%\n" +
-	"\x0eclient_address\x18\x02 \x01(\tR\rclientAddress\"N\n" +
+	"\x0eclient_address\x18\x02 \x01(\tR\rclientAddress\x12\"\n" +
+	"\fdisconnected\x18\x03 \x01(\bR\fdisconnected\"N\n" +
 	"\n" +
 	"RouteShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x16\n" +
@@ -5898,7 +5978,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\vLeaseResult\x12\x1c\n" +
 	"\x18LEASE_RESULT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fLEASE_RESULT_OK\x10\x01\x12\x15\n" +
-	"\x11LEASE_RESULT_LOST\x10\x022\xe6\t\n" +
+	"\x11LEASE_RESULT_LOST\x10\x022\xaf\n" +
+	"\n" +
 	"\tMessaging\x12?\n" +
 	"\aPublish\x12\x1a.tallymq.v1.PublishRequest\x1a\x18.tallymq.v1.PublishReply\x12?\n" +
 	"\aPrepare\x12\x1a.tallymq.v1.PrepareRequest\x1a\x18.tallymq.v1.PrepareReply\x12<\n" +
@@ -5917,7 +5998,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\x06Extend\x12\x19.tallymq.v1.ExtendRequest\x1a\x16.tallymq.v1.LeaseReply\x12=\n" +
 	"\aRelease\x12\x1a.tallymq.v1.ReleaseRequest\x1a\x16.tallymq.v1.LeaseReply\x12E\n" +
 	"\tJoinGroup\x12\x1c.tallymq.v1.JoinGroupRequest\x1a\x1a.tallymq.v1.JoinGroupReply\x129\n" +
-	"\x05Route\x12\x18.tallymq.v1.RouteRequest\x1a\x16.tallymq.v1.RouteReplyBN\n" +
+	"\x05Route\x12\x18.tallymq.v1.RouteRequest\x1a\x16.tallymq.v1.RouteReply\x12G\n" +
+	"\vWatchRoutes\x12\x1e.tallymq.v1.WatchRoutesRequest\x1a\x16.tallymq.v1.RouteReply0\x01BN\n" +
 	"\n" +
 	"tallymq.v1B\x0eMessagingProtoP\x01Z!tallymq.example/tallymq/tallymqv1\xaa\x02\n" +
 	"Tallymq.V1b\x06proto3"
@@ -5935,7 +6017,7 @@ func file_tallymq_proto_messaging_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_messaging_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 65)
+var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
 var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(Compression)(0),                   // 0: tallymq.v1.Compression
 	(StartAt)(0),                       // 1: tallymq.v1.StartAt
@@ -6001,10 +6083,11 @@ var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(*JoinGroupReply)(nil),             // 61: tallymq.v1.JoinGroupReply
 	(*LeaseReply)(nil),                 // 62: tallymq.v1.LeaseReply
 	(*RouteRequest)(nil),               // 63: tallymq.v1.RouteRequest
-	(*RouteReply)(nil),                 // 64: tallymq.v1.RouteReply
-	(*RouteNode)(nil),                  // 65: tallymq.v1.RouteNode
-	(*RouteShard)(nil),                 // 66: tallymq.v1.RouteShard
-	(*RouteTopic)(nil),                 // 67: tallymq.v1.RouteTopic
+	(*WatchRoutesRequest)(nil),         // 64: tallymq.v1.WatchRoutesRequest
+	(*RouteReply)(nil),                 // 65: tallymq.v1.RouteReply
+	(*RouteNode)(nil),                  // 66: tallymq.v1.RouteNode
+	(*RouteShard)(nil),                 // 67: tallymq.v1.RouteShard
+	(*RouteTopic)(nil),                 // 68: tallymq.v1.RouteTopic
 }
 var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	4,  // 0: tallymq.v1.Record.headers:type_name -> tallymq.v1.Header
@@ -6072,9 +6155,9 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	55, // 62: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
 	1,  // 63: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
 	2,  // 64: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
-	65, // 65: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
-	66, // 66: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
-	67, // 67: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
+	66, // 65: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
+	67, // 66: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
+	68, // 67: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
 	9,  // 68: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
 	18, // 69: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
 	29, // 70: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
@@ -6093,26 +6176,28 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	59, // 83: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
 	60, // 84: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
 	63, // 85: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
-	16, // 86: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
-	22, // 87: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
-	30, // 88: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
-	32, // 89: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
-	34, // 90: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
-	12, // 91: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
-	14, // 92: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
-	39, // 93: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
-	47, // 94: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
-	50, // 95: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
-	52, // 96: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
-	54, // 97: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
-	62, // 98: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
-	62, // 99: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
-	62, // 100: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
-	62, // 101: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
-	61, // 102: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
-	64, // 103: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
-	86, // [86:104] is the sub-list for method output_type
-	68, // [68:86] is the sub-list for method input_type
+	64, // 86: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
+	16, // 87: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
+	22, // 88: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
+	30, // 89: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
+	32, // 90: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
+	34, // 91: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
+	12, // 92: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
+	14, // 93: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
+	39, // 94: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
+	47, // 95: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
+	50, // 96: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
+	52, // 97: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
+	54, // 98: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
+	62, // 99: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
+	62, // 100: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
+	62, // 101: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
+	62, // 102: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
+	61, // 103: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
+	65, // 104: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
+	65, // 105: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
+	87, // [87:106] is the sub-list for method output_type
+	68, // [68:87] is the sub-list for method input_type
 	68, // [68:68] is the sub-list for extension type_name
 	68, // [68:68] is the sub-list for extension extendee
 	0,  // [0:68] is the sub-list for field type_name
@@ -6165,7 +6250,7 @@ func file_tallymq_proto_messaging_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_messaging_proto_rawDesc), len(file_tallymq_proto_messaging_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   65,
+			NumMessages:   66,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

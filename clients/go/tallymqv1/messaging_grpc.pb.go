@@ -62,6 +62,7 @@ const (
 	Messaging_Release_FullMethodName             = "/tallymq.v1.Messaging/Release"
 	Messaging_JoinGroup_FullMethodName           = "/tallymq.v1.Messaging/JoinGroup"
 	Messaging_Route_FullMethodName               = "/tallymq.v1.Messaging/Route"
+	Messaging_WatchRoutes_FullMethodName         = "/tallymq.v1.Messaging/WatchRoutes"
 )
 
 // MessagingClient is the client API for Messaging service.
@@ -106,6 +107,9 @@ type MessagingClient interface {
 	JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (*JoinGroupReply, error)
 	// Returns the locations of topics, shards and nodes.
 	Route(ctx context.Context, in *RouteRequest, opts ...grpc.CallOption) (*RouteReply, error)
+	// Sends the nodes and the leaders at once, after each change, and as a heartbeat. The replies have no topics.
+	// A server that has lost touch with its cluster ends the stream (NOT_LEADER).
+	WatchRoutes(ctx context.Context, in *WatchRoutesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RouteReply], error)
 }
 
 type messagingClient struct {
@@ -305,6 +309,25 @@ func (c *messagingClient) Route(ctx context.Context, in *RouteRequest, opts ...g
 	return out, nil
 }
 
+func (c *messagingClient) WatchRoutes(ctx context.Context, in *WatchRoutesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RouteReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Messaging_ServiceDesc.Streams[3], Messaging_WatchRoutes_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[WatchRoutesRequest, RouteReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Messaging_WatchRoutesClient = grpc.ServerStreamingClient[RouteReply]
+
 // MessagingServer is the server API for Messaging service.
 // All implementations must embed UnimplementedMessagingServer
 // for forward compatibility.
@@ -347,6 +370,9 @@ type MessagingServer interface {
 	JoinGroup(context.Context, *JoinGroupRequest) (*JoinGroupReply, error)
 	// Returns the locations of topics, shards and nodes.
 	Route(context.Context, *RouteRequest) (*RouteReply, error)
+	// Sends the nodes and the leaders at once, after each change, and as a heartbeat. The replies have no topics.
+	// A server that has lost touch with its cluster ends the stream (NOT_LEADER).
+	WatchRoutes(*WatchRoutesRequest, grpc.ServerStreamingServer[RouteReply]) error
 	mustEmbedUnimplementedMessagingServer()
 }
 
@@ -410,6 +436,9 @@ func (UnimplementedMessagingServer) JoinGroup(context.Context, *JoinGroupRequest
 }
 func (UnimplementedMessagingServer) Route(context.Context, *RouteRequest) (*RouteReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Route not implemented")
+}
+func (UnimplementedMessagingServer) WatchRoutes(*WatchRoutesRequest, grpc.ServerStreamingServer[RouteReply]) error {
+	return status.Error(codes.Unimplemented, "method WatchRoutes not implemented")
 }
 func (UnimplementedMessagingServer) mustEmbedUnimplementedMessagingServer() {}
 func (UnimplementedMessagingServer) testEmbeddedByValue()                   {}
@@ -723,6 +752,17 @@ func _Messaging_Route_Handler(srv interface{}, ctx context.Context, dec func(int
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Messaging_WatchRoutes_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(WatchRoutesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(MessagingServer).WatchRoutes(m, &grpc.GenericServerStream[WatchRoutesRequest, RouteReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Messaging_WatchRoutesServer = grpc.ServerStreamingServer[RouteReply]
+
 // Messaging_ServiceDesc is the grpc.ServiceDesc for Messaging service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -809,6 +849,11 @@ var Messaging_ServiceDesc = grpc.ServiceDesc{
 			Handler:       _Messaging_Subscribe_Handler,
 			ServerStreams: true,
 			ClientStreams: true,
+		},
+		{
+			StreamName:    "WatchRoutes",
+			Handler:       _Messaging_WatchRoutes_Handler,
+			ServerStreams: true,
 		},
 	},
 	Metadata: "tallymq/proto/messaging.proto",

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Protocol
 
 from tallymq.proto.broker_logic.model import Route
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.routing import local_route
 from tallymq.service.core.signals import Signal
+from tallymq.service.core.topology import reachable_nodes
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries.epoch import epoch_of
 
@@ -22,6 +25,12 @@ class Directory(Protocol):
 
     def leader(self, shard: int) -> str:
         """Return the name of a shard's leader, or "" if it is unknown."""
+
+    def route(self) -> Route | None:
+        """Return the nodes and the leaders, or None if this server no longer learns of them."""
+
+    def connected_nodes(self) -> Collection[str]:
+        """Return the nodes that this server can send a call to."""
 
     def is_enough(self, peer_count: int) -> bool:
         """Return whether a server that reaches this many other nodes can expect to learn of a new leader."""
@@ -59,6 +68,14 @@ class NodeDirectory:
         """Return the leader that the local replica follows, or the one that announced itself."""
         found = self._cluster.shards.get(shard)
         return "" if found is None else found.leader or found.leader_hint.leader
+
+    def route(self) -> Route | None:
+        """Return the local route, unless this node was removed."""
+        return None if self._cluster.host.is_removed else local_route(self._cluster)
+
+    def connected_nodes(self) -> Collection[str]:
+        """Return this node and its connected peers."""
+        return reachable_nodes(self._cluster)
 
     def is_enough(self, peer_count: int) -> bool:
         """Return whether this node and that many peers are a majority of the cluster."""

@@ -21,6 +21,8 @@ class Pools:
     ) -> None:
         self.by_name: dict[str, Shares] = {}
         self.turns = Turns()
+        self.deferred_turns = Turns()
+        """For new sessions, new subscriptions and route requests, which always take turns."""
         self._is_administrator = is_administrator
         self._memory_limits: dict[Shares, int] = {}
         self._divisor = 1

@@ -25,7 +25,7 @@ CONTENDED_S = 1.0
 
 
 class Turns:
-    """The turns of one server. Principals without a tenant never wait."""
+    """The turns of one server."""
 
     def __init__(self) -> None:
         self._latest = ""
@@ -35,15 +35,18 @@ class Turns:
         self._waiting: dict[str, deque[asyncio.Future[None]]] = {}
 
     async def wait(self, name: str) -> None:
-        """Return when the principal may start a call: at once, or in a later iteration."""
+        """Return when the principal may start a call. Principals without a tenant never wait."""
         tenant = holder_of(name)
         if not is_tenant(tenant):
             return
         if tenant != self._latest:
             self._contended_until_s = monotonic() + CONTENDED_S if self._latest else 0.0
             self._latest = tenant
-        if tenant not in self._waiting and monotonic() >= self._contended_until_s:
-            return
+        if tenant in self._waiting or monotonic() < self._contended_until_s:
+            await self.take(tenant)
+
+    async def take(self, tenant: str) -> None:
+        """Return in the tenant's next turn, whether or not another tenant is active."""
         if tenant not in self._waiting and self._started.get(tenant, 0) < CALLS_PER_TURN:
             self._start(tenant)
             return

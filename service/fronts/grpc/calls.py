@@ -159,6 +159,8 @@ class Calls:
 
     While a caller has used its share of unread replies, the methods in `leases` fail before they run, and those in
     `reads`, which change nothing, fail instead of returning a large reply. All other methods still pass.
+
+    The methods in `deferred` take turns to start, so that a storm of them delays neither Raft nor the other calls.
     """
 
     def __init__(
@@ -172,7 +174,9 @@ class Calls:
         serves_strangers: bool = False,
         reads: Collection[str] = (),
         leases: Collection[str] = (),
+        deferred: Collection[str] = (),
     ) -> None:
+        self._deferred = deferred
         self._reads = reads
         self._leases = leases
         self._service = service
@@ -204,6 +208,8 @@ class Calls:
                 with intake.counted(name, principal):
                     raw = await intake.request(context, principal)
                     with self._draining.call(), intake.holding(principal, len(raw)), deadline(context.time_remaining()):
+                        if name in self._deferred:
+                            await intake.defer(principal)
                         if len(raw) > SMALL_REQUEST_BYTES:
                             await self._parsing.pause()
                         request = decode(request_type, raw, singles, bytes_max)
@@ -230,6 +236,8 @@ class Calls:
             try:
                 principal = await self._identify(context)
                 with self._draining.call(), self._intake.counted(name, principal):
+                    if name in self._deferred:
+                        await self._intake.defer(principal)
                     await run(context, principal)
             except grpc.aio.InternalError:
                 # gRPC raises this if the client disconnects during a write, unless it cancels the call first.

@@ -18,6 +18,7 @@ from tallymq.service.core.access import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.sockets import address_of_peer
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.policy import tenant_of
 
 Context = grpc.aio.ServicerContext[Any, Any]
 END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
@@ -123,6 +124,10 @@ class Intake:
                     return _present(await context.read())
         except TimeoutError:
             raise Refused(Error.REQUEST_TOO_SLOW, f"no request within {REQUEST_S_MAX:g} s") from None
+
+    async def defer(self, principal: Principal) -> None:
+        """Return when a call of low priority may start. Each tenant has its own queue."""
+        await self._core.pools.deferred_turns.take(tenant_of(principal.name))
 
     def holding(self, principal: Principal, size: int) -> AbstractContextManager[None]:
         """Count a request against the byte budget within a `with` block. Raises Refused OVERLOADED."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from importlib.metadata import version
 from typing import Any
 
 import msgspec
@@ -11,6 +10,7 @@ import msgspec
 from tallymq.service.fronts.http.cloud_events import BATCH_TYPE, STRUCTURED_TYPE
 from tallymq.service.fronts.http.problems import PROBLEM_TYPE, Problem
 from tallymq.service.fronts.http.routes import Route
+from tallymq.service.version import VERSION
 
 Json = dict[str, Any]
 
@@ -54,7 +54,7 @@ def openapi_document(routes: Sequence[Route]) -> Json:
     }
     return {
         "openapi": "3.1.0",
-        "info": {"title": "TallyMQ", "version": version("tallymq"), "description": _DESCRIPTION},
+        "info": {"title": "TallyMQ", "version": VERSION, "description": _DESCRIPTION},
         "paths": paths,
         "components": {
             "schemas": schemas | {"CloudEvent": _EVENT},

@@ -24,10 +24,14 @@ from tallymq.service.fronts.grpc.fields import (
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.native.leases import answer_lease_request
 from tallymq.service.fronts.native.produce import ProduceStream
+from tallymq.service.fronts.native.routes import serve_routes
 from tallymq.service.fronts.native.session import serve_session
 from tallymq.service.fronts.native.subscription import SubscribeStream
 
 SERVICE = "tallymq.v1.Messaging"
+DEFERRED = frozenset(("Session", "Subscribe", "Route", "WatchRoutes"))
+"""The calls that all clients make at once after a restart."""
+ROUTE_CALLS_MAX = 10_000
 
 
 class Messaging:
@@ -45,9 +49,10 @@ class Messaging:
     def handler(self) -> GenericHandler:
         """Return the methods for a gRPC server."""
         broker = self._broker
-        concurrent_calls_max = dict.fromkeys(("Produce", "Session"), self._settings.sessions_max)
+        concurrent_calls_max = dict.fromkeys(("Produce", "Session", "WatchRoutes"), self._settings.sessions_max)
         concurrent_calls_max |= dict.fromkeys(("Subscribe", "Fetch", "Read"), self._settings.subscriptions_max)
-        calls = Calls(SERVICE, self._core, concurrent_calls_max, reads={"Read"}, leases={"Fetch"})
+        concurrent_calls_max["Route"] = ROUTE_CALLS_MAX
+        calls = Calls(SERVICE, self._core, concurrent_calls_max, reads={"Read"}, leases={"Fetch"}, deferred=DEFERRED)
         calls.unary("Publish", frames_pb2.PublishRequest, self.publish, singles_of_frame, RECEIVE_BYTES_MAX)
         calls.unary("Prepare", frames_pb2.PrepareRequest, self.prepare, singles_of_frame, RECEIVE_BYTES_MAX)
         calls.unary("Commit", messaging_pb2.CommitRequest, self.commit)
@@ -68,6 +73,7 @@ class Messaging:
         calls.unary("Release", messaging_pb2.ReleaseRequest, about_leases)
         calls.unary("JoinGroup", messaging_pb2.JoinGroupRequest, self.join_group)
         calls.unary("Route", messaging_pb2.RouteRequest, self.route)
+        calls.stream("WatchRoutes", partial(serve_routes, self._core))
         return calls.handler()
 
     async def publish(self, request: frames_pb2.PublishRequest, principal: Principal) -> messaging_pb2.PublishReply:
@@ -97,10 +103,13 @@ class Messaging:
         frames_max, bytes_max = self._settings.produce_frames_max, self._settings.produce_bytes_max
         turns = self._core.pools.turns if tenant_of(principal.name) else None
         window = ByteWindow(self._core.pools.request_bytes, principal.name, bytes_max)
-        with self._core.connections.stream(principal, context.peer()) as connection, closing(window):
-            await ProduceStream(self._broker, principal, connection, window, frames_max=frames_max, turns=turns).run(
-                context
-            )
+        with (
+            self._core.connections.stream(principal, context.peer()) as connection,
+            self._core.produce_access.watch(principal) as denied,
+            closing(window),
+        ):
+            stream = ProduceStream(self._broker, principal, connection, window, frames_max=frames_max, turns=turns)
+            await stream.run(context, denied)
 
     async def enable_shipments(
         self, request: messaging_pb2.EnableShipmentsRequest, principal: Principal
@@ -157,4 +166,4 @@ class Messaging:
     async def route(self, request: messaging_pb2.RouteRequest, principal: Principal) -> messaging_pb2.RouteReply:
         """Return where topics, shards and nodes are."""
         topics = decoding.bounded(request.topics, 0, ROUTE_TOPICS_MAX, "topics")
-        return encoding.route_reply(await self._broker.route(principal, topics))
+        return self._core.route_feed.reply(await self._broker.route(principal, topics))

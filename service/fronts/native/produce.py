@@ -21,7 +21,6 @@ from tallymq.service.core.overload.read_pause import ReadPause
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.retries import Repeat
-from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.core.shares.turns import Turns
 from tallymq.service.core.tasks import Tasks
@@ -74,22 +73,20 @@ class ProduceStream:
         self._read_pause: ReadPause | None = None
         self._waiting = Tasks()
 
-    async def run(self, context: Context) -> None:
-        """Serve the stream until the client ends it or loses its access, or the node drains.
+    async def run(self, context: Context, denied: asyncio.Future[Refused]) -> None:
+        """Serve the stream until the client ends it, its access is `denied`, or the node drains.
 
         The frames in flight are answered before this returns.
         """
         with Tasks() as tasks, self._waiting:
             reader, writer = tasks.start(self._read(context)), tasks.start(self._write(context))
-            check = partial(self._broker.check_producer, self._principal)
-            denied = tasks.start(until_denied(check, lambda: bool(self._principal.name)))
             drained = await tasks.until_first(self._broker.draining, reader, writer, denied)
             reader.cancel()
             self._is_closing = True
             self._changed.set()
             await writer
             if denied.done():
-                raise denied.result()
+                raise denied.result().amended()
         if drained:
             raise Refused(Error.SHUTTING_DOWN)
 

@@ -25,7 +25,7 @@ from tests.service.fronts.rocketmq import support as rocketmq
 from tests.service.running import SECONDS, batch, bodies, error_info
 from tests.support.tables import for_each
 
-READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks", "Trace")
+READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks", "Trace", "Watch")
 HARMLESS = """
     Ack Acknowledge AddGrants AddUserKey BeginBackup Cancel CancelMessage CancelOperation CheckTransaction ClaimFilter
     Commit ConfirmBackup CreateMirror CreateTenant CreateTopic CreateUser CreateWebhook DecideTransaction DeleteGroup

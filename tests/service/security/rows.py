@@ -146,6 +146,7 @@ MESSAGING = (
     Row("Messaging.Release", CONSUME, ranges),
     Row("Messaging.JoinGroup", CONSUME, lambda n: {"consumer_group": n.group, "topic": n.topic, "shard": 1}),
     Row("Messaging.Route", ()),
+    Row("Messaging.WatchRoutes", ()),
     Row("Messaging.Route", topic("describe"), lambda n: {"topics": [n.topic]}),
     Row("Broker.Send", topic("publish"), messages),
     Row(

@@ -10,7 +10,6 @@ import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from importlib.metadata import version
 
 from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
@@ -31,6 +30,7 @@ from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.replica_queries import count_dead_letters
 from tallymq.service.core.topology import reachable_nodes
+from tallymq.service.version import VERSION
 from tallymq.txn.model.access import AuthMode
 from tallymq.txn.model.answers import NodeInfo
 from tallymq.txn.queries import lookup
@@ -220,7 +220,7 @@ class NodeAdmin:
     async def get_cluster_status(self, principal: Principal) -> ClusterStatus:
         """Return all nodes and shards."""
         shards = [self._shard_status(shard) for shard in self._cluster.shards.values()]
-        return ClusterStatus(version("tallymq"), node_statuses(self._cluster), shards)
+        return ClusterStatus(VERSION, node_statuses(self._cluster), shards)
 
     async def list_nodes(self, principal: Principal) -> list[NodeStatus]:
         """Return all nodes, sorted by name."""
@@ -284,7 +284,7 @@ class NodeAdmin:
         host = self._cluster.host
         admits_anyone = self._admits_anyone or any(each.admits_anyone for each in self._sources.gateways())
         return NodeReport(
-            version=version("tallymq"),
+            version=VERSION,
             time_ms=self._cluster.wall_ms(),
             uptime_ms=(time.monotonic_ns() - self._started_ns) // 1_000_000,
             free_bytes=host.free_bytes,

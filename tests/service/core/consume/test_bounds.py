@@ -66,7 +66,7 @@ async def test_a_producer_that_reads_no_replies_gets_backpressure(instant: Runni
     stream = ProduceStream(
         instant.node.parts.broker, Principal(), connection, ByteWindow(Shares(1 << 30), "", 1 << 20), frames_max=4
     )
-    serving = asyncio.create_task(stream.run(client))
+    serving = asyncio.create_task(stream.run(client, asyncio.Future()))
     await turns()
     assert client.read_count <= 5
     client.listens.set()
