@@ -125,7 +125,7 @@ func (config Config) validate() error {
 // Ping returns nil once a node has answered, which also tests the client's certificate and token.
 func (c *Client) Ping(ctx context.Context) error {
 	return c.cluster.retry(ctx, func(ctx context.Context) error {
-		_, _, err := c.cluster.ask(ctx, nil)
+		_, _, err := c.cluster.ask(ctx, 0, nil)
 		return err
 	})
 }

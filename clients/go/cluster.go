@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,10 +19,9 @@ import (
 )
 
 const (
-	refreshInterval = 2 * time.Second
-	refreshPause    = 50 * time.Millisecond
-	// askTimeout limits one question about the cluster, and hedgeAfter is when the next node is asked as well.
-	askTimeout = 3 * time.Second
+	// askTimeout limits one question about the cluster, and hedgeAfter is when the next node is asked as well. The limit
+	// is long, because a repeated question would start again at the end of a busy node's queue.
+	askTimeout = 15 * time.Second
 	hedgeAfter = 300 * time.Millisecond
 	// attemptTimeout limits one attempt of a unary call.
 	attemptTimeout = 5 * time.Second
@@ -46,12 +46,27 @@ type view struct {
 	changed chan struct{}
 }
 
+// hasMoved reports whether another target serves a shard.
+func (v *view) hasMoved(shard uint32, from target) bool {
+	leader, ok := v.leaders[shard]
+	return ok && leader != from
+}
+
+// leads reports whether a target serves any shard.
+func (v *view) leads(at target) bool {
+	return slices.Contains(slices.Collect(maps.Values(v.leaders)), at)
+}
+
 // cluster follows the leaders of the shards, and knows the queues of the topics in use.
 type cluster struct {
 	client *Client
 	view   atomic.Pointer[view]
 	wake   chan struct{}
 	name   atomic.Pointer[string]
+	// polled is closed when the first poll has ended. Lookups wait for it, and so need not search for a live node too.
+	polled chan struct{}
+	// spreadMs is from the latest route.
+	spreadMs atomic.Uint32
 
 	// The service's time is clockMs plus the time since started, whatever the local wall clock says.
 	started      time.Time
@@ -66,14 +81,20 @@ type cluster struct {
 	nodes   map[string]*node // by name
 	shards  map[uint32]*pb.RouteShard
 	epoch   int64
-	entry   string // the address that answered last
-	problem error  // why no node answered last
+	entry   string         // the address that answered last
+	problem error          // why no node answered last
+	route   *pb.RouteReply // what the entry answered
+	watch   watch
+	trouble trouble
 }
 
 func newCluster(client *Client) *cluster {
 	c := &cluster{
 		client: client, wake: make(chan struct{}, 1), started: time.Now(), conns: map[string]*grpc.ClientConn{},
 		nodes: map[string]*node{}, shards: map[uint32]*pb.RouteShard{},
+		polled: make(chan struct{}),
+		// A random first entry spreads the clients over the nodes.
+		entry: client.config.Nodes[rand.N(len(client.config.Nodes))],
 	}
 	c.clockMs.Store(c.started.UnixMilli())
 	c.name.Store(&client.config.Cluster)
@@ -94,33 +115,8 @@ func (c *cluster) setClock(timeMs int64, byLeader bool) {
 	}
 }
 
-// monitor refreshes the view periodically, and when a call has failed.
-func (c *cluster) monitor() {
-	ctx := c.client.alive
-	for {
-		reply, entry, err := c.ask(ctx, nil)
-		c.mu.Lock()
-		if c.problem = err; err == nil {
-			c.learn(reply, entry)
-		}
-		c.mu.Unlock()
-		if err != nil {
-			c.client.logRarely(slog.LevelWarn, "", "tallymq: no node answers", "error", err)
-		}
-		if !sleep(ctx, refreshPause) {
-			return
-		}
-		select {
-		case <-c.wake:
-		case <-time.After(jitter(refreshInterval)):
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
 // ask returns the first reply to a Route call, and the address that it came from.
-func (c *cluster) ask(ctx context.Context, topics []string) (*pb.RouteReply, string, error) {
+func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.RouteReply, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	type answer struct {
@@ -128,7 +124,7 @@ func (c *cluster) ask(ctx context.Context, topics []string) (*pb.RouteReply, str
 		address string
 		err     error
 	}
-	addresses := c.addresses()
+	addresses := c.addresses(turn)
 	answers := make(chan answer, len(addresses))
 	var problem *Error
 	for asked, failed := 0, 0; failed < len(addresses); {
@@ -136,10 +132,10 @@ func (c *cluster) ask(ctx context.Context, topics []string) (*pb.RouteReply, str
 		if asked < len(addresses) {
 			address := addresses[asked]
 			asked++
-			hedge = time.After(hedgeAfter)
+			hedge = time.After(hedgeAfter + c.spread()/4)
 			go func() {
 				reply := &pb.RouteReply{}
-				err := c.invoke(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
+				err := c.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
 					&pb.RouteRequest{Topics: topics}, reply)
 				answers <- answer{reply, address, err}
 			}()
@@ -161,9 +157,9 @@ func (c *cluster) ask(ctx context.Context, topics []string) (*pb.RouteReply, str
 	return nil, "", problem
 }
 
-// addresses returns whom to ask. The nodes take turns, because one that is cut off would name stale leaders. A client
-// that forwards stays with its entry, since its streams go there.
-func (c *cluster) addresses() []string {
+// addresses returns whom to ask, beginning so many turns after the entry, which may be cut off or behind. A client that
+// forwards stays with its entry, since its streams go there.
+func (c *cluster) addresses(turn int) []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	addresses := slices.Clone(c.client.config.Nodes)
@@ -172,9 +168,9 @@ func (c *cluster) addresses() []string {
 			addresses = append(addresses, n.address)
 		}
 	}
-	first := slices.Index(addresses, c.entry)
-	if first < 0 || !c.mustForward() || len(c.view.Load().leaders) < len(c.shards) {
-		first++
+	first := max(slices.Index(addresses, c.entry), 0)
+	if !c.mustForward() || len(c.view.Load().leaders) < len(c.shards) {
+		first = (first + turn) % len(addresses)
 	}
 	return slices.Concat(addresses[first:], addresses[:first])
 }
@@ -185,6 +181,8 @@ func (c *cluster) learn(reply *pb.RouteReply, entry string) {
 		clear(c.shards) // Terms start over in a restored cluster.
 	}
 	c.entry, c.epoch = entry, reply.Epoch
+	c.route = reply
+	c.spreadMs.Store(reply.SpreadMs)
 	for _, shard := range reply.Shards {
 		// A lower term is stale, unless the leader that it would replace is gone.
 		known := c.shards[shard.Shard]
@@ -198,11 +196,16 @@ func (c *cluster) learn(reply *pb.RouteReply, entry string) {
 		n := c.nodes[advertised.Node]
 		if n == nil || n.address != advertised.ClientAddress {
 			n = &node{name: advertised.Node, address: advertised.ClientAddress}
+			if isAtOwnAddress(reply, entry) && slices.Contains(c.client.config.Nodes, n.address) {
+				// The program's other addresses then need no probe either.
+				n.setReach(direct)
+			}
 		}
 		nodes[n.name] = n
-		c.probeIfNeeded(n, entry, reply.Forwards)
+		n.isDisconnected = advertised.Disconnected
 	}
 	c.nodes = nodes
+	c.probeNodes()
 	c.publishView()
 }
 
@@ -272,7 +275,11 @@ func (c *cluster) topic(ctx context.Context, name string) (*pb.RouteTopic, error
 func (c *cluster) lookUp(name string) (route *pb.RouteTopic, err error) {
 	lacking := 0
 	err = c.retry(c.client.alive, func(ctx context.Context) error {
-		reply, _, err := c.ask(ctx, []string{name})
+		select {
+		case <-c.polled:
+		case <-ctx.Done():
+		}
+		reply, _, err := c.ask(ctx, lacking, []string{name})
 		if err != nil {
 			return err
 		}
@@ -280,7 +287,7 @@ func (c *cluster) lookUp(name string) (route *pb.RouteTopic, err error) {
 			lacking++
 			return &Error{
 				Name: "UNKNOWN_TOPIC", Message: fmt.Sprintf("There is no topic %q.", name),
-				Hint: "Create it with `tallymq topic create`.", retryable: lacking < topicLookups, retryAfter: refreshPause,
+				Hint: "Create it with `tallymq topic create`.", retryable: lacking < topicLookups, retryAfter: pollPause,
 			}
 		}
 		route = reply.Topics[0]
@@ -296,6 +303,7 @@ func (c *cluster) retry(ctx context.Context, call func(context.Context) error) e
 	defer cancel()
 	var last *Error
 	for retries := 0; ; retries++ {
+		current := c.view.Load()
 		err := call(ctx)
 		if err == nil {
 			return nil
@@ -310,11 +318,43 @@ func (c *cluster) retry(ctx context.Context, call func(context.Context) error) e
 		if ctx.Err() == nil {
 			last = problem
 		}
-		signal(c.wake)
-		if !sleep(ctx, max(problem.retryAfter, backoff(retries, retryPauseMax))) {
+		if !current.pause(ctx, problem, c.retryPause(retries)) {
 			return unavailable(fmt.Errorf("%w (%w)", cmp.Or(last, problem), ctx.Err()))
 		}
 	}
+}
+
+// retryPause returns the backoff of a request. With many clients it grows further, so that their retries add no load.
+func (c *cluster) retryPause(retries int) time.Duration {
+	return backoff(retries, retryPauseMax+c.spread()/16)
+}
+
+// pause waits for the time that an error names, and then until the backoff has passed or the view is replaced. It
+// reports false if ctx ended first.
+func (v *view) pause(ctx context.Context, problem *Error, backoff time.Duration) bool {
+	if sleep(ctx, problem.retryAfter) {
+		select {
+		case <-time.After(backoff - problem.retryAfter):
+		case <-v.changed:
+		case <-ctx.Done():
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// await reports whether the view meets a condition before the time has passed or ctx has ended.
+func (c *cluster) await(ctx context.Context, limit time.Duration, isMet func(*view) bool) bool {
+	timeout := time.After(limit)
+	for current := c.view.Load(); !isMet(current); current = c.view.Load() {
+		select {
+		case <-current.changed:
+		case <-timeout:
+			return false
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
 }
 
 // callLeader makes an idempotent call at the leader of a shard.
@@ -322,17 +362,38 @@ func (c *cluster) callLeader(ctx context.Context, shard uint32, method string, r
 	return c.retry(ctx, func(ctx context.Context) error {
 		at, problem := c.leader(shard)
 		if problem != nil {
+			c.requestFailed(at)
 			return problem
 		}
-		return c.invoke(ctx, at, method, request, reply)
+		attempt, cancel := context.WithCancel(ctx)
+		defer cancel()
+		defer time.AfterFunc(stuckAfter, func() {
+			c.awaitSuccessor(attempt, shard, at)
+			cancel()
+		}).Stop()
+		err := c.invoke(attempt, at, method, request, reply)
+		if err != nil && ctx.Err() == nil && statusError(err).retryable {
+			c.requestFailed(at)
+		}
+		return err
 	})
+}
+
+// awaitSuccessor returns once a shard has another leader than the one at which a call is stuck, or ctx has ended.
+func (c *cluster) awaitSuccessor(ctx context.Context, shard uint32, at target) {
+	for ctx.Err() == nil {
+		c.requestFailed(at)
+		if c.await(ctx, stuckAfter, func(v *view) bool { return v.hasMoved(shard, at) }) {
+			return
+		}
+	}
 }
 
 // callAny makes an idempotent call at any node, which forwards it if necessary.
 func (c *cluster) callAny(ctx context.Context, method string, request, reply any) error {
 	attempts := 0
 	return c.retry(ctx, func(ctx context.Context) error {
-		addresses := c.addresses()
+		addresses := c.addresses(0)
 		attempts++
 		return c.invoke(ctx, target{addresses[(attempts-1)%len(addresses)], true}, method, request, reply)
 	})
@@ -372,13 +433,20 @@ func (c *cluster) keepServing(ctx context.Context, at target, serve func(context
 	for retries := 0; ; retries++ {
 		began := time.Now()
 		if err := serve(ctx, at); err != nil && ctx.Err() == nil {
-			signal(c.wake)
+			c.streamFailed(at)
 			report(statusError(err))
 		}
 		if time.Since(began) > pauseMax {
 			retries = 0
 		}
-		if !sleep(ctx, backoff(retries, pauseMax)) {
+		// The stream is not needed until its node leads a shard. Until then, the clients spread their attempts.
+		hasStoodBy := false
+		c.await(ctx, backoff(retries, pauseMax), func(v *view) bool {
+			hasStoodBy = hasStoodBy || !v.leads(at)
+			return hasStoodBy && v.leads(at)
+		})
+		c.await(ctx, rand.N(2*c.spread()+1), func(v *view) bool { return v.leads(at) })
+		if ctx.Err() != nil {
 			return
 		}
 	}

@@ -9,19 +9,24 @@ import (
 
 	"google.golang.org/grpc"
 	grpcbackoff "google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
 const (
 	replyBytesMax = 8 << 20
+	probeTimeout  = 3 * time.Second
 	// probePause is the least time between two probes of a node that cannot be reached.
 	probePause = 500 * time.Millisecond
+	// connectTime is how long a node of a cluster with few clients may take to accept a connection.
+	connectTime = 250 * time.Millisecond
 	// startToleranceMs allows for a node reading its clock and its uptime one after the other.
 	startToleranceMs = 500
 )
@@ -38,42 +43,114 @@ const (
 	hidden
 )
 
-// node is a member of the cluster. cluster.mu guards its last four fields.
+// node is a member of the cluster. cluster.mu guards all but its name and address.
 type node struct {
 	name, address string
 	reach         reach
 	wasDirect     bool
 	isProbing     bool
 	probed        time.Time
+	// isDisconnected is set if the entry cannot forward to the node.
+	isDisconnected bool
 }
 
-// probeIfNeeded finds out in the background how a node can be reached, unless its connection works. The caller holds
-// c.mu.
-func (c *cluster) probeIfNeeded(n *node, entry string, entryForwards bool) {
-	if n.address == entry || !entryForwards {
-		n.reach, n.wasDirect = direct, true
-		return
+func (n *node) setReach(found reach) {
+	n.reach = found
+	n.wasDirect = found == direct || n.wasDirect && found == down
+}
+
+// isAtOwnAddress reports whether a route came from a node at an address that it, and no other node, advertises.
+func isAtOwnAddress(route *pb.RouteReply, entry string) bool {
+	names := map[string]string{}
+	for _, n := range route.Nodes {
+		names[n.ClientAddress] = n.Node
 	}
-	conn := c.conns[n.address]
-	works := n.reach == direct && conn != nil && conn.GetState() == connectivity.Ready
-	if works || n.isProbing || time.Since(n.probed) < probePause {
-		return
+	return route.Node != "" && names[entry] == route.Node && len(names) == len(route.Nodes)
+}
+
+// probeNodes finds out in the background how to reach the nodes that are in doubt. The caller holds c.mu.
+func (c *cluster) probeNodes() {
+	for _, n := range c.nodes {
+		if n.address == c.entry || !c.route.Forwards {
+			n.setReach(direct)
+		} else if !n.isProbing && time.Since(n.probed) >= probePause && c.isInDoubt(n) {
+			n.isProbing = true
+			c.client.background(func() { c.findReach(n) })
+		}
 	}
-	n.isProbing = true
-	c.client.background(func() {
-		found := c.probe(n, entry)
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		n.reach, n.isProbing, n.probed = found, false, time.Now()
-		n.wasDirect = found == direct || n.wasDirect && found == down
-		c.publishView()
-	})
+}
+
+// isInDoubt reports whether a node needs a probe. The caller holds c.mu.
+func (c *cluster) isInDoubt(n *node) bool {
+	state := connectivity.Idle
+	if conn := c.conns[n.address]; conn != nil {
+		state = conn.GetState()
+	}
+	switch {
+	case n.reach != direct:
+		return true
+	case c.route.HeartbeatMs == 0 || c.isOverdue():
+		return state != connectivity.Ready
+	}
+	// Only a leader is a reason to forward, and the entry tells which nodes are dead.
+	isFailing := state != connectivity.Ready && state != connectivity.Idle
+	return isFailing && !n.isDisconnected && c.view.Load().leads(target{address: n.address})
+}
+
+// findReach probes a node. One that has answered before first gets time to accept a connection, since it may have
+// restarted, with all clients connecting at once.
+func (c *cluster) findReach(n *node) {
+	c.mu.Lock()
+	before := *n
+	c.mu.Unlock()
+	if before.wasDirect {
+		c.awaitConnection(n.address, connectTime+c.spread()/2)
+	}
+	c.mu.Lock()
+	entry := c.entry
+	isInDoubt := c.isInDoubt(n)
+	c.mu.Unlock()
+	found := direct
+	if isInDoubt {
+		found = c.probe(&before, entry)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n.setReach(found)
+	n.isProbing = false
+	n.probed = time.Now()
+	c.publishView()
+}
+
+// awaitConnection reports whether the connection to an address is ready within a time.
+func (c *cluster) awaitConnection(address string, limit time.Duration) bool {
+	conn, err := c.conn(address)
+	if err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(c.client.alive, limit)
+	defer cancel()
+	conn.ResetConnectBackoff()
+	conn.Connect()
+	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
+		if !conn.WaitForStateChange(ctx, state) {
+			return false
+		}
+	}
+	return true
 }
 
 // probe asks for a node's report, both at its address and by way of the entry. The start times in the two reports
 // tell the node from its namesake in another cluster, which differs in nothing else if both keep the default names.
 func (c *cluster) probe(n *node, entry string) reach {
-	ctx, cancel := context.WithTimeout(c.client.alive, askTimeout)
+	// While its address leads nowhere, a node that is hidden or dead costs the cluster no call.
+	if (n.reach == hidden || n.isDisconnected) && !c.awaitConnection(n.address, connectTime) {
+		if n.isDisconnected {
+			return down
+		}
+		return hidden
+	}
+	ctx, cancel := context.WithTimeout(c.client.alive, probeTimeout)
 	defer cancel()
 	const method = pb.Admin_GetNode_FullMethodName
 	var found, expected pb.GetNodeReply
@@ -92,6 +169,12 @@ func (c *cluster) probe(n *node, entry string) reach {
 	switch {
 	case isDenied(directErr):
 		return direct
+	case status.Code(directErr) == codes.DeadlineExceeded && n.reach != hidden && c.awaitConnection(n.address, 0):
+		// gRPC accepts a connection however busy the node is. Forwarding to it would only add load.
+		if n.wasDirect {
+			return direct
+		}
+		return down
 	case directErr != nil && (forwardedErr == nil || isDenied(forwardedErr)):
 		return hidden
 	case directErr != nil:
@@ -166,6 +249,11 @@ func (c *cluster) dial(ctx context.Context, at target) (context.Context, *grpc.C
 func (c *cluster) invoke(ctx context.Context, at target, method string, request, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
+	return c.call(ctx, at, method, request, reply)
+}
+
+// call is invoke without a time limit of its own.
+func (c *cluster) call(ctx context.Context, at target, method string, request, reply any) error {
 	ctx, conn, err := c.dial(ctx, at)
 	if err != nil {
 		return err

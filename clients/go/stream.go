@@ -126,10 +126,10 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 			failure.definite = unsent != nil || failure.definite && (isDenied || failure.Name == "OTHER_CLUSTER")
 			return nil, &failure
 		case <-stuck.C:
-			signal(p.cluster.wake)
+			p.cluster.requestFailed(at)
 		case <-current.changed:
 			current = p.cluster.view.Load()
-			if leader, ok := current.leaders[shard]; ok && leader != at {
+			if current.hasMoved(shard, at) {
 				return nil, giveUp(" no longer leads the shard.")
 			}
 		case <-ctx.Done():
@@ -144,6 +144,7 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, error) {
 	mayBeStored := false
 	for retries := 0; ; retries++ {
+		current := p.cluster.view.Load()
 		reply, problem := p.roundTrip(ctx, shard, frame)
 		if refusal := reply.GetRefusal(); refusal != nil {
 			problem = refusalError(refusal)
@@ -154,16 +155,18 @@ func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.Produce
 		}
 		mayBeStored = mayBeStored || !problem.definite
 		isStale := p.dropStaleRoutes(frame, problem, retries)
-		signal(p.cluster.wake)
+		if problem.retryable && problem.retryAfter == 0 {
+			p.cluster.requestFailed(current.leaders[shard])
+		}
 		// A token that has expired ends its stream, and the next stream gets a new token.
 		mayRetry := problem.retryable || problem.Name == "UNAUTHENTICATED" && retries == 0
-		pause := max(problem.retryAfter, backoff(retries, retryPauseMax))
+		pause := max(problem.retryAfter, p.cluster.retryPause(retries))
 		deadline, _ := ctx.Deadline()
 		switch {
 		case isStale && !mayBeStored:
 			return nil, &staleError{problem}
 		// A retry in the last moment could turn a definite error into an unknown outcome.
-		case mayRetry && time.Until(deadline) > pause+refreshPause && sleep(ctx, pause):
+		case mayRetry && time.Until(deadline) > pause+pollPause && current.pause(ctx, problem, pause):
 		case mayBeStored:
 			return nil, unknownOutcome(problem)
 		case p.client.alive.Err() != nil:

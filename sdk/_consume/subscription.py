@@ -156,8 +156,9 @@ class Subscription:
             self._start.start_at = messaging_pb2.START_AT_EARLIEST
             raise
         except (TallyError, *BROKEN):
-            # The topic may be replaced while this node is unreachable.
-            self._cluster.routes.refresh_soon([self._topic])
+            if not self._streams:
+                # The topic may be replaced while no node can report that.
+                self._cluster.routes.refresh_soon([self._topic])
             raise
 
     async def _wait_for_topic(self) -> None:

@@ -44,7 +44,9 @@ class ClusterAccess:
             if settings.transport.channels is None
             else settings.transport.channels()
         )
-        self.routes = Routes(settings.addresses, self.channels, settings.forwarding, before_lookup, warns=True)
+        self.routes = Routes(
+            settings.addresses, self.channels, settings.forwarding, before_lookup, warns=True, watches=True
+        )
         self.leaders = Leaders(self.routes, self.channels, polls=settings.transport.has_nodes)
         self.closed = False
 

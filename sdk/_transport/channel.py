@@ -58,7 +58,6 @@ Reply = TypeVar("Reply", bound=Protobuf)
 
 MESSAGING = "/tallymq.v1.Messaging/"
 ADMIN = "/tallymq.v1.Admin/"
-HEALTH_CHECK = "/grpc.health.v1.Health/Check"
 UNAUTHENTICATED = "UNAUTHENTICATED"
 PERMISSION_DENIED = "PERMISSION_DENIED"
 DENIED = frozenset((UNAUTHENTICATED, PERMISSION_DENIED))
@@ -74,9 +73,6 @@ OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a stream. grpclib does not notice a lost connection while it waits for buffer space."""
 WINDOW_BYTES = 16 * 1024 * 1024
 """The HTTP/2 flow-control window: enough for a few of the largest replies."""
-PINGS_PER_CALL = 2
-"""With gRPC's default policy, which nodes of release 0.1.0 have, a server drops a client at its fourth ping since the
-server last answered a call. A health check after every second ping resets that count."""
 
 BROKEN = (OSError, StreamTerminatedError, ProtocolError, Http2Error, TimeoutError, asyncio.IncompleteReadError)
 """The exceptions that mean a lost connection."""
@@ -130,13 +126,9 @@ class _Http2(H2Protocol):
     grpclib's own keepalive is not used: it expires while the loop is blocked, and accepts only the ping's answer.
     """
 
-    def __init__(
-        self, config: Configuration, h2_config: H2Configuration, origin: tuple[str, str], live: set[_Http2]
-    ) -> None:
+    def __init__(self, config: Configuration, h2_config: H2Configuration, live: set[_Http2]) -> None:
         super().__init__(Handler(), config, h2_config)
-        self._scheme, self._authority = origin
         self._live = live
-        self._pings = 0
         self._settled = asyncio.Event()
         self._error: BaseException | None = None
 
@@ -229,28 +221,14 @@ class _Http2(H2Protocol):
         if self.is_retired and not self.processor.streams:
             self.abort()
             return
-        self._pings += 1
-        http2 = self.connection._connection
-        with contextlib.suppress(Http2Error):
-            http2.ping(self._pings.to_bytes(8))
-            if self._pings % PINGS_PER_CALL == 0:
-                # grpclib discards the reply, since the stream is not one of its own.
-                stream = http2.get_next_available_stream_id()
-                headers = {":method": "POST", ":scheme": self._scheme, ":path": HEALTH_CHECK}
-                headers |= {":authority": self._authority, "te": "trailers", "content-type": "application/grpc"}
-                http2.send_headers(stream, list(headers.items()))
-                # An empty request: the compression flag and a length of zero.
-                http2.send_data(stream, bytes(5), end_stream=True)
-        self.connection.flush()
+        self._send_probe()
 
     def probe(self) -> None:
-        """Ask a quiet peer for a sign of life, which its HTTP/2 library gives however busy the node is.
-
-        The probe is an empty SETTINGS frame, which a peer must acknowledge. gRPC servers limit the rate of pings.
-        """
+        """Ask a quiet peer for a sign of life, which its HTTP/2 library gives however busy the node is."""
         self._keepalive.probe(self._send_probe)
 
     def _send_probe(self) -> None:
+        """Send an empty SETTINGS frame, which a peer must acknowledge. gRPC servers limit the rate of PING frames."""
         with contextlib.suppress(Http2Error):
             self.connection._connection.update_settings({})
         self.connection.flush()
@@ -363,7 +341,7 @@ class _Connection(Channel):
     async def _connect_to(self, ip: str) -> _Http2:
         context = None if self._credentials is None else self._credentials.context()
         _, protocol = await self._loop.create_connection(
-            lambda: _Http2(self._config, self._h2_config, (self._scheme, self._authority), self.live),
+            lambda: _Http2(self._config, self._h2_config, self.live),
             ip,
             self._port,
             ssl=context,

@@ -15,10 +15,11 @@ from itertools import count
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import end_tasks
 from tallymq._transport.channel import ADMIN, Channels, NodeChannel, is_unimplemented
-from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S
+from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S, without_wildcard
 from tallymq._transport.identity import is_same_process
+from tallymq._transport.watch import RouteWatch
 from tallymq.exceptions import TallyError
-from tallymq.proto import FORWARD_TO_NODE, admin_pb2
+from tallymq.proto import FORWARD_TO_NODE, admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
@@ -39,12 +40,15 @@ RECHECK_S_MIN, RECHECK_S_MAX = 2.0, 30.0
 class Fallback:
     """Probes nodes in the background. Calls `switch` with the address to forward through, or with "" to stop."""
 
-    def __init__(self, channels: Channels, switch: Callable[[str], None]) -> None:
+    def __init__(self, channels: Channels, switch: Callable[[str], None], watch: RouteWatch) -> None:
+        self._watch = watch
         self._channels = channels
         self._switch = switch
         self._entry = ""
         self._nodes: Mapping[str, str] = {}
-        self._leaders: Collection[str] = ()
+        self._route = messaging_pb2.RouteReply()
+        self._suspected: set[str] = set()
+        """The addresses at which requests or streams have failed since the last probes."""
         self._verified: dict[tuple[str, str], float] = {}
         """When each node last answered at an address, in loop time."""
         self._is_due = False
@@ -55,16 +59,22 @@ class Fallback:
         """Return the addresses at which the expected node has answered."""
         return [address for _, address in self._verified]
 
-    async def observe(self, entry: str, nodes: Mapping[str, str], leaders: Collection[str]) -> None:
-        """Take a route reply from `entry`, which can forward. `nodes` are the advertised addresses by name.
+    async def observe(self, entry: str, route: messaging_pb2.RouteReply) -> None:
+        """Take a route from `entry`, which can forward.
 
         The first call waits for the probes, so that no message goes to another cluster of the same name.
         """
         is_first = not self._entry
-        self._entry, self._nodes, self._leaders, self._is_due = entry, nodes, leaders, True
+        nodes = {each.node: without_wildcard(each.client_address, entry) for each in route.nodes if each.client_address}
+        self._entry = entry
+        self._nodes = nodes
+        self._route = route
         self._verified = {key: time for key, time in self._verified.items() if key in nodes.items()}
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._run())
+        if is_first and nodes.get(route.node) == entry and len({*nodes.values()}) == len(nodes):
+            # The entry is at its advertised address, so the program's other addresses need no probe either.
+            given = [(node, address) for node, address in nodes.items() if address in self._channels.seeds]
+            self._verified = dict.fromkeys(given, asyncio.get_running_loop().time())
+        self._start()
         if is_first:
             # If the entry is an advertised address, the others probably work too, and a silent one is just dead.
             # Otherwise allow for a direct and a forwarded probe, one after the other.
@@ -72,9 +82,25 @@ class Fallback:
                 async with asyncio.timeout(GRACE_S + (0 if entry in nodes.values() else 2 * PROBE_TIMEOUT_S)):
                     await self._decided.wait()
 
+    def suspect(self, addresses: Collection[str]) -> None:
+        """Probe those of these nodes that lead a shard and cannot be reached."""
+        if failing := [*filter(self._channels.is_failing, addresses)]:
+            self._suspected.update(failing)
+            self._start()
+
     async def close(self) -> None:
         """Stop probing."""
         await end_tasks([self._task] if self._task else [])
+
+    def _start(self) -> None:
+        self._is_due = True
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._run())
+
+    @property
+    def _is_thorough(self) -> bool:
+        """Whether to probe on any doubt: the entry is of a release that pushes nothing, or requests keep failing."""
+        return not self._route.heartbeat_ms or self._watch.is_overdue
 
     async def _run(self) -> None:
         is_repeated = False
@@ -91,16 +117,25 @@ class Fallback:
             self._is_due |= is_repeated
             self._decided.set()
             await asyncio.sleep(PAUSE_S if suspects else 0)
+        self._suspected.clear()
+
+    def _needed(self) -> set[str]:
+        """Return the leaders, or without leaders all nodes, as far as the entry could forward to them."""
+        leaders = {shard.leader for shard in self._route.shards} - {""}
+        connected = {each.node for each in self._route.nodes if not each.disconnected}
+        return connected & leaders if leaders else connected
 
     def _suspects(self) -> list[tuple[str, str]]:
-        """Return the name and address of each leader, or without leaders of each node, that may be hidden."""
-        since = asyncio.get_running_loop().time() - VERIFIED_S
-        return [
-            (node, address)
-            for node, address in self._nodes.items()
-            if (node in self._leaders or not self._leaders)
-            and (self._channels.is_failing(address) or self._verified.get((node, address), since) <= since)
-        ]
+        """Return the name and address of each needed node that may be hidden."""
+        needed = self._needed()
+        return [(node, at) for node, at in self._nodes.items() if node in needed and self._may_be_hidden(node, at)]
+
+    def _may_be_hidden(self, node: str, address: str) -> bool:
+        if (verified_time := self._verified.get((node, address))) is None:
+            return True
+        if self._channels.is_failing(address):
+            return self._is_thorough or address in self._suspected
+        return self._is_thorough and asyncio.get_running_loop().time() - verified_time >= VERIFIED_S
 
     async def _forward(self, reason: str) -> None:
         """Forward until some node is reachable and none is hidden."""
@@ -120,13 +155,18 @@ class Fallback:
     async def _why_hidden(self, node: str, address: str) -> str:
         """Return why the node is hidden, or "" if it is reachable or dead."""
         loop, channel = asyncio.get_running_loop(), self._channels.of(address)
+        if (node, address) in self._verified and not self._is_thorough:
+            # A node that many clients connect to at once is slow to accept them.
+            is_connected = not await channel.why_unreachable(self._watch.spread_s / 2)
+            if (is_connected and not self._channels.is_silent(address)) or node not in self._needed():
+                return ""
         direct = asyncio.create_task(self._why_unreachable(node, address))
         try:
             await asyncio.wait([direct], timeout=0 if self._channels.is_silent(address) else FORWARD_AFTER_S - GRACE_S)
             began = loop.time()
             if (direct.done() and not direct.result()) or not await self._ask_forwarded(node):
                 return ""
-            connect_s = max(FORWARD_AFTER_S, ROUND_TRIPS * (loop.time() - began))
+            connect_s = max(FORWARD_AFTER_S, ROUND_TRIPS * (loop.time() - began), self._watch.spread_s / 2)
             await asyncio.wait([direct], timeout=GRACE_S)
             if direct.done():
                 return direct.result()

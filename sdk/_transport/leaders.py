@@ -1,7 +1,7 @@
 """The loop that follows leaders, for frames, calls and streams alike.
 
-Whatever waits for a node registers a `Wait`. The loop asks for routes as often as the waits need, and ends a wait as
-soon as the routes name another leader. Only such a change moves a request: a leader that is merely slow keeps it.
+Whatever waits for a node registers a `Wait`, which ends as soon as the routes name another leader. Only such a change
+moves a request: a leader that is merely slow keeps it. If the change might not be pushed, the loop polls for it.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from tallymq._base.backoff import backoff_s
 from tallymq._transport.channel import Channels
 from tallymq._transport.routes import Routes
+from tallymq._transport.watch import STUCK_S
 from tallymq.exceptions import Refused, TallyError
 from tallymq.proto.refusals import Error
 from tallymq.types import jitter
@@ -24,16 +25,18 @@ TICK_S = 0.25
 """How often connections are probed, and routes are asked for while an election is likely."""
 ELECTION_TICKS = 10
 """After this many ticks without a new leader, the pauses between route requests grow in proportion."""
-STUCK_S = 0.5
-"""A request that is unanswered for this long may be at a former leader."""
 STUCK_ASK_S = 0.8
 """The pause between route requests while a leader is slow but alive. An overloaded cluster makes all clients ask."""
 FRESH_S = 30.0
-"""The pause between route requests while all is well."""
+"""The pause between route requests while all is well, and no server pushes routes."""
 SINGLE_FRESH_S = 5.0
 """The same for a cluster of one node. If it grows and that node dies, no other can tell the client of the new ones."""
+PUSHED_FRESH_S = 300.0
+"""The same while routes are pushed. Pushes have no topics, so this drops the deleted ones that are no longer used."""
 GONE_PROBES = 5
 """A call to any node leaves a node that leads nothing and has ignored this many probes."""
+NODE_ERRORS = frozenset((Error.SHUTTING_DOWN, Error.SHARD_STOPPED, Error.OVERLOADED, Error.LOAD_SHED))
+"""Refusals that cast no doubt on a topic's route."""
 
 
 @dataclass(eq=False, slots=True)
@@ -65,6 +68,8 @@ class Leaders:
         self._troubles: set[object] = set()
         """The failing addresses and the leaderless shards at the last tick."""
         self._troubled_ticks = 0
+        self._probe_time = 0.0
+        """When to probe the leaders that the client only listens to."""
         self._is_idle = True
         self._timer = self._loop.call_later(SINGLE_FRESH_S, self._tick) if polls else None
         routes.on_change = lambda: self._loop.call_soon(self._wake_due)
@@ -91,14 +96,17 @@ class Leaders:
         again: Callable[[], object],
         topics: Collection[str] = (),
     ) -> Wait:
-        """After a failure at `address`, refresh the routes. Call `again` after a backoff, or on a new leader.
+        """After a failure at `address`, update the routes. Call `again` after a backoff, or on a new leader.
 
         Without a shard, only the backoff counts. Redirects use that, since nodes that contradict each other would
         otherwise cause a busy loop.
         """
-        self.routes.refresh_soon(topics)
         wait = Wait(lambda: shard is not None and self._has_moved(shard, address), again)
         wait.is_lost = error.name == Error.NOT_LEADER or not isinstance(error, Refused)
+        if shard is not None and (wait.is_lost or error.name in NODE_ERRORS):
+            self.routes.recover([address], topics)
+        else:
+            self.routes.refresh_soon(topics)
         return self._add(wait, backoff_s(attempt, RETRY_S_MIN, RETRY_S_MAX))
 
     async def until(self, is_over: Callable[[], bool], timeout_s: float | None = None) -> None:
@@ -159,18 +167,38 @@ class Leaders:
         routes.slow = {wait.address for wait in stuck if wait.needs_leader}
         watched = {wait.address for wait in stuck}.union(routes.leaders.values() if self._listeners else ())
         if len(routes.known()) > 1:
-            self.channels.probe(watched)
+            self._probe(watched, {wait.address for wait in stuck})
         pause_s = self._route_pause_s(watched)
-        if routes.addresses and now - routes.asked_time >= pause_s:
-            routes.refresh_soon()
+        if routes.addresses:
+            self._update_routes({*filter(self.channels.is_failing, watched)}, pause_s)
 
         self._is_idle = not self._waits and not self._listeners
-        idle_s = min(SINGLE_FRESH_S, routes.asked_time + pause_s - now) if routes.addresses else SINGLE_FRESH_S
+        is_polling = routes.addresses and not routes.watch.address
+        idle_s = min(SINGLE_FRESH_S, routes.asked_time + pause_s - now) if is_polling else SINGLE_FRESH_S
         self._timer = self._loop.call_later(max(TICK_S, idle_s) if self._is_idle else TICK_S, self._tick)
         self._wake_due()
 
+    def _probe(self, watched: set[str], awaited: set[str]) -> None:
+        """Probe the connections. The more clients a cluster has, the more rarely each probes one that is just idle."""
+        if self._loop.time() >= self._probe_time:
+            self._probe_time = self._loop.time() + jitter(2 * self.routes.watch.spread_s)
+            self.channels.probe(watched)
+        else:
+            self.channels.probe(awaited.union(filter(self.channels.ignored_probes, watched)))
+
+    def _update_routes(self, failing: set[str], pause_s: float) -> None:
+        routes = self.routes
+        is_blind = routes.watch.address in failing or (routes.is_forwarding and bool(self._troubles))
+        if routes.slow or is_blind or any(wait.is_lost for wait in self._waits):
+            routes.recover(failing.union(routes.slow), pause_s=pause_s)
+            return
+        routes.suspect(failing)
+        pause_s = PUSHED_FRESH_S if routes.watch.address else max(pause_s, routes.watch.spread_s / 4)
+        if routes.is_older(pause_s) and not routes.watch.is_resuming:
+            routes.refresh_soon()
+
     def _route_pause_s(self, watched: Collection[str]) -> float:
-        """Return how old the routes may be. Call it once per tick."""
+        """Return how old polled routes may be. Call it once per tick."""
         routes, is_lost = self.routes, any(wait.is_lost for wait in self._waits)
         pause_s = STUCK_ASK_S if is_lost or routes.slow else SINGLE_FRESH_S if routes.is_single else FRESH_S
         before = self._troubles

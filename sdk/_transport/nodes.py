@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import random
 from collections.abc import Awaitable, Callable
 
 from tallymq._base.backoff import at_least_s, backoff_s
@@ -117,7 +118,14 @@ class PerNode:
                 return
             log.info("%s at %s: %s; reconnecting", self._what, address, problem)
             await (self._wait_for_election(address, pause_s) if is_down else asyncio.sleep(pause_s))
+            await self._wait_for_turn(address)
             retry += 1
+
+    async def _wait_for_turn(self, address: str) -> None:
+        """Spread the clients' streams to a node that has restarted. They are not needed until it leads a shard."""
+        if spread_s := self._routes.watch.spread_s:
+            turn_s = random.uniform(0, 2 * spread_s)  # noqa: S311 - spreads load
+            await self._leaders.until(lambda: address in self._routes.leaders.values(), turn_s)
 
     async def _wait_for_election(self, address: str, timeout_s: float) -> None:
         """Return early if the node gains a shard, which shows that it is back."""

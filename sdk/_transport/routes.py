@@ -1,4 +1,4 @@
-"""The client's routing table of topics, shard leaders and nodes, updated from Route calls and NOT_LEADER errors."""
+"""The client's routing table of topics, shard leaders and nodes, updated by pushes, Route calls and redirects."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from tallymq._transport.channel import FORWARDING, MESSAGING, PERMISSION_DENIED,
 from tallymq._transport.clock import ServiceClock
 from tallymq._transport.dial import race, without_wildcard
 from tallymq._transport.fallback import Fallback
+from tallymq._transport.watch import RouteWatch
 from tallymq.exceptions import ClosedError, ConfigurationError, Refused, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
 from tallymq.proto.refusals import Error
@@ -23,6 +24,7 @@ log = logging.getLogger("tallymq")
 
 TOPICS_MAX = 256
 ASK_TIMEOUT_S = 2.0
+REPEAT_FACTOR = 4
 HEAD_START_S = 0.25
 """How long a node has to answer a route request before the next one is asked too."""
 PAUSE_S_MIN = 0.05
@@ -35,6 +37,10 @@ UNKNOWN_TOPIC_LOOKUPS = 3
 """A new topic may not have reached the first node that is asked."""
 NO_SERVER_S = 1.0
 """Warn if no server could be reached for this long after the first attempt. Calls go on waiting: it may be starting."""
+CLOCK_TOLERANCE_MS = 5_000
+"""Allows for the time that a pushed route has spent in queues."""
+CLOCK_ASK_S = 30.0
+"""The pause between route requests while the pushed times differ from the client's estimate."""
 
 BeforeLookup = Callable[[str, float], Awaitable[None]]
 """Gets a topic without a route and a deadline (loop time), and may create the topic."""
@@ -66,6 +72,7 @@ class Routes:
         before_lookup: BeforeLookup | None = None,
         *,
         warns: bool = False,
+        watches: bool = False,
     ) -> None:
         self._before_lookup = before_lookup
         self._warns = warns
@@ -73,7 +80,9 @@ class Routes:
         self.clock = ServiceClock()
         self._seeds = seeds
         self._channels = channels
-        self._fallback = Fallback(channels, self._switch) if forwarding == "auto" else None
+        self._watches = watches
+        self.watch = RouteWatch(channels, self._pushed, self.refresh_soon)
+        self._fallback = Fallback(channels, self._switch, self.watch) if forwarding == "auto" else None
         self._is_forced = forwarding == "always"
         self._forwarder = random.choice(seeds) + FORWARDING if self._is_forced else ""  # noqa: S311 - spreads load
         """The channel that takes all calls; empty while the client connects directly."""
@@ -122,6 +131,11 @@ class Routes:
         """Whether the client depends on the only node of its cluster to learn of further ones."""
         return len(self._advertised) == 1 and not self._is_forced
 
+    @property
+    def is_forwarding(self) -> bool:
+        """Whether all calls go through one server."""
+        return bool(self._forwarder)
+
     def cleared(self) -> Routes:
         """Return a new table with the same node addresses but no leaders or topics."""
         made = Routes(self._seeds, self._channels)
@@ -154,6 +168,8 @@ class Routes:
         self.addresses = {node: at for node, reported in self._advertised.items() if (at := self.reachable(reported))}
         self.leaders = dict.fromkeys(self.leaders, self._forwarder) if address else {}
         self._channels.cancel_connecting()
+        if address and self.watch.address not in ("", address):
+            self.watch.move(address)
         self.on_change()
 
     def _direct(self, advertised: str) -> str:
@@ -270,9 +286,33 @@ class Routes:
             self._refresh_task.add_done_callback(lambda task: task.cancelled() or task.exception())
         return self._refresh_task
 
+    def recover(self, addresses: Collection[str], topics: Iterable[str] = (), *, pause_s: float = 0.0) -> None:
+        """React to requests that fail or stall at these nodes: poll, unless a new leader would be pushed.
+
+        Two polls are at least `pause_s` apart, and further in a cluster with many clients.
+        """
+        self.watch.trouble.note([self._forwarder.removesuffix(FORWARDING)] if self._forwarder else addresses)
+        self.suspect(addresses)
+        if not self.watch.is_reliable and self.is_older(max(pause_s, self.watch.spread_s / 4)):
+            self.refresh_soon(topics)
+        elif self.watch.address:
+            # A failure makes the table forget leaders, which no push restores if they have not changed.
+            self._take_leaders([each for each in self.watch.latest.shards if each.shard not in self.leaders], asks=0)
+            self.on_change()
+
+    def suspect(self, addresses: Collection[str]) -> None:
+        """Find out whether any of these nodes is hidden. With nodes that push nothing, each poll does that."""
+        if self._fallback is not None and self.watch.latest.heartbeat_ms and not self.watch.is_resuming:
+            self._fallback.suspect(addresses)
+
+    def is_older(self, seconds: float) -> bool:
+        """Return whether the last refresh began at least this long ago."""
+        return asyncio.get_running_loop().time() - self.asked_time >= seconds
+
     async def close(self) -> None:
         """Stop refreshing."""
         self._closed = True
+        await self.watch.close()
         if self._refresh_task is not None:
             await stop_tasks([self._refresh_task])
         if self._fallback is not None:
@@ -298,7 +338,7 @@ class Routes:
                 raise
 
         try:
-            address, reply = await race(self._candidates(), ask, HEAD_START_S)
+            address, reply = await race(self._candidates(), ask, HEAD_START_S + self.watch.spread_s / 4)
         except TallyError:
             if self._forwarder == forwarder:
                 raise self._no_answer(errors, began) from None
@@ -306,16 +346,30 @@ class Routes:
             return
         if not isinstance(reply, TallyError):
             await self._choose_path(address, reply)
-            self._take(address.removesuffix(FORWARDING), reply, names)
+            answered = address.removesuffix(FORWARDING)
+            self._take(answered, reply, names)
+            if self._watches and self._forwarder in ("", answered + FORWARDING):
+                self.watch.offer(answered, reply)
         elif reply.name == PERMISSION_DENIED and await self._drop_forbidden(address, names):
             await self._refresh()
         else:
             raise reply
 
+    async def _pushed(self, address: str, reply: messaging_pb2.RouteReply) -> None:
+        await self._choose_path(address + FORWARDING if self._forwarder else address, reply)
+        self._take_nodes(address, {node.node: node.client_address for node in reply.nodes})
+        self._take_leaders(reply.shards, asks=0)
+        self.on_change()
+        # A pushed time may be old, so only a poll sets the clock.
+        if abs(reply.time_ms - self.clock.deadline_ms(0)) > CLOCK_TOLERANCE_MS and self.is_older(CLOCK_ASK_S):
+            self.refresh_soon()
+
     async def _ask(self, address: str, names: list[str]) -> messaging_pb2.RouteReply:
         self._note_asked(address)
         channel, request = self._channels.of(address), messaging_pb2.RouteRequest(topics=names)
-        reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, ASK_TIMEOUT_S)
+        # A repeated request starts again at the end of a busy node's queue, so it gets more time.
+        timeout_s = ASK_TIMEOUT_S * (REPEAT_FACTOR if address in self._problems else 1) + self.watch.spread_s
+        reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, timeout_s)
         self._channels.pin_cluster(reply.cluster)
         if address.endswith(FORWARDING) and not reply.forwards:
             # A load balancer may pick an upgraded node next time.
@@ -377,8 +431,7 @@ class Routes:
             self._switch(self._last_good)
         # A single node is used at the address that answered, so it needs no forwarding.
         if self._fallback is not None and reply.forwards and len(reply.nodes) > 1:
-            nodes = {node.node: without_wildcard(node.client_address, self._last_good) for node in reply.nodes}
-            await self._fallback.observe(self._last_good, {n: at for n, at in nodes.items() if at}, leaders - {""})
+            await self._fallback.observe(self._last_good, reply)
 
     @property
     def _has_forwarder_failed(self) -> bool:
@@ -418,19 +471,22 @@ class Routes:
             if len(advertised) > 1 and node not in known and at not in (advertised[node], self._forwarder):
                 log.warning("%s advertises %s, so %s is tried. Set its `advertise`.", node, advertised[node], at)
 
+    def _take_leaders(self, shards: Iterable[messaging_pb2.RouteShard], asks: int) -> None:
+        for shard in shards:
+            address = self.addresses.get(shard.leader, "")
+            known_term = self._terms.get(shard.shard, 0)
+            if not address and shard.shard not in self.leaders:
+                self._set_leaderless(shard.shard, asks)
+            elif address and (shard.term >= known_term or shard.shard not in self.leaders):
+                self._set_leader(shard.shard, address)
+                self._terms[shard.shard] = max(known_term, shard.term)
+
     def _take(self, address: str, reply: messaging_pb2.RouteReply, names: list[str]) -> None:
         self._last_good, self._has_warned = address, False
         self._problems.clear()
         self.clock.reported(reply.time_ms, by_leader=False)
         self._take_nodes(address, {node.node: node.client_address for node in reply.nodes})
-        for shard in reply.shards:
-            address = self.addresses.get(shard.leader, "")
-            known_term = self._terms.get(shard.shard, 0)
-            if not address and shard.shard not in self.leaders:
-                self._set_leaderless(shard.shard, asks=1)
-            elif address and (shard.term >= known_term or shard.shard not in self.leaders):
-                self._set_leader(shard.shard, address)
-                self._terms[shard.shard] = max(known_term, shard.term)
+        self._take_leaders(reply.shards, asks=1)
         found = {topic.topic: tuple(topic.queue_shards) for topic in reply.topics}
         self.first_counts.update({topic.topic: topic.first_queue_count for topic in reply.topics})
         self._denied = set(names) - found.keys()
