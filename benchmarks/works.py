@@ -20,7 +20,8 @@ class Work:
     loop. `baseline`: the baseline runs too. `half_of`: offer half the rate of the benchmark with this key. `stored`,
     `in_doubt`: the records to put on the topic first. `light` benchmarks share nodes only with each other, because the
     rest write gigabytes. `long` ones run only on request. `shape`: how a transfer's applications work.
-    `rival`: the other system that runs in the baseline's place. `nodes` counts only for the Go library.
+    `rival`: the other system that runs in the baseline's place. `nodes`, and the `clients` among which the callers
+    are divided, count only for the Go library.
     """
 
     key: str
@@ -42,6 +43,7 @@ class Work:
     shape: Shape | None = None
     rival: str = ""
     nodes: int = 3
+    clients: int = 1
 
     @property
     def is_compared(self) -> bool:
@@ -79,6 +81,9 @@ ONE = Work("one", "transactions, 1 KiB, one in flight", "transactions", baseline
 GO_SMALL = Work("go-small", "Go library: transactions, 256 B, 8,192 goroutines", "go-transactions", 1, 256, 8192)
 GO_LARGE = Work("go-large", "Go library: transactions, 1 KiB, 256 goroutines", "go-transactions", in_flight=256)
 GO_PUBLISH = Work("go-publish", "Go library: publish, 1 KiB, 256 goroutines", "go-publish", in_flight=256)
+GO_PUBLISH_FLEET = Work(
+    "go-publish-fleet", "Go library: publish, 1 KiB, 128 clients", "go-publish", in_flight=128, clients=128
+)
 MILLION = 1_000_000
 
 WORKS: Sequence[Work] = (
@@ -108,9 +113,11 @@ WORKS: Sequence[Work] = (
     GO_SMALL,
     replace(GO_SMALL, key="go-small-alone", name=f"{GO_SMALL.name}, one node", nodes=1),
     replace(GO_LARGE, key="go-large-alone", name=f"{GO_LARGE.name}, one node", nodes=1),
+    Work("go-fleet", "Go library: transactions, 1 KiB, 128 clients", "go-transactions", in_flight=128, clients=128),
     # These download their rivals, so they run only on request. With --no-baseline, they run without the rivals.
     replace(GO_LARGE, rival="rocketmq", long=True),
     replace(GO_PUBLISH, rival="jetstream", long=True),
+    replace(GO_PUBLISH_FLEET, rival="jetstream", long=True),
     replace(
         GO_PUBLISH,
         key="go-publish-deep",

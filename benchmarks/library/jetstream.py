@@ -18,8 +18,7 @@ from benchmarks.works import Work
 from tests.support.ports import free_port
 from tests.support.toolchains import go
 
-VERSION = "v2.14.3"
-"""It builds with Go 1.25, as the library does."""
+VERSION = "v2.15.3"
 SERVERS = 3
 
 

@@ -16,6 +16,7 @@ def generator(kind: str, work: Work, address: str, topic: str, options: argparse
         "address": address,
         "topic": topic,
         "in-flight": work.in_flight,
+        "clients": work.clients,
         "body-bytes": work.body_bytes,
         "measure": f"{options.seconds:f}s",
         "warm-up": f"{options.warm_up_s:f}s",

@@ -20,20 +20,37 @@ func publishToJetStream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A connection to the stream's leader saves each message a hop.
-	conn, err := nats.Connect(leader)
-	if err != nil {
-		return err
-	}
-	defer conn.Close()
-	client, err := jetstream.New(conn, jetstream.WithPublishAsyncMaxPending(2**inFlight),
-		jetstream.WithPublishAsyncTimeout(jetStreamTimeout))
-	if err != nil {
-		return err
-	}
 	body := randomBody()
 	var sent atomic.Uint64
-	err = measure(ctx, func(context.Context) error {
+	var works []operation
+	var client jetstream.JetStream
+	for range *clients {
+		// A connection to the stream's leader saves each message a hop.
+		conn, err := nats.Connect(leader)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		client, err = jetstream.New(conn, jetstream.WithPublishAsyncMaxPending(2**inFlight),
+			jetstream.WithPublishAsyncTimeout(jetStreamTimeout))
+		if err != nil {
+			return err
+		}
+		works = append(works, publisher(client, body, &sent))
+	}
+	if err := measure(ctx, works); err != nil {
+		return err
+	}
+	stream, err := client.Stream(ctx, *topic)
+	if err == nil && stream.CachedInfo().State.Msgs != sent.Load() {
+		return fmt.Errorf("%d messages were acknowledged, and the stream has %d", sent.Load(), stream.CachedInfo().State.Msgs)
+	}
+	return err
+}
+
+// publisher returns the operation that publishes a body, and counts it once it is acknowledged.
+func publisher(client jetstream.JetStream, body []byte, sent *atomic.Uint64) operation {
+	return func(context.Context) error {
 		reply, err := client.PublishAsync(*topic, body)
 		if err != nil {
 			return err
@@ -45,15 +62,7 @@ func publishToJetStream(ctx context.Context) error {
 		case err := <-reply.Err():
 			return err
 		}
-	})
-	if err != nil {
-		return err
 	}
-	stream, err := client.Stream(ctx, *topic)
-	if err == nil && stream.CachedInfo().State.Msgs != sent.Load() {
-		return fmt.Errorf("%d messages were acknowledged, and the stream has %d", sent.Load(), stream.CachedInfo().State.Msgs)
-	}
-	return err
 }
 
 // createStream waits for the servers, creates the stream, and returns the address of its leader. Each server is named

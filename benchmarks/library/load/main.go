@@ -2,7 +2,7 @@
 //
 // The kinds "transactions", "publish" and "jetstream" print "begin" and "end" around the measurement window, and then
 // one line of JSON, like benchmarks/load.py. The kinds "debit" and "credit" are the two applications of
-// benchmarks/transfers.
+// benchmarks/transfers, and "fleet" has the clients of benchmarks/fleet.
 package main
 
 import (
@@ -31,6 +31,7 @@ var (
 	topic     = flag.String("topic", "bench", "the name of the topic or stream")
 	database  = flag.String("database", "", "the URL of the database to debit or credit")
 	inFlight  = flag.Int("in-flight", 256, "the number of goroutines, each with one operation at a time")
+	clients   = flag.Int("clients", 1, "the number of clients, each with its own connections")
 	bodyBytes = flag.Int("body-bytes", 1024, "the size of a body")
 	measured  = flag.Duration("measure", 8*time.Second, "the measured time")
 	warmUp    = flag.Duration("warm-up", 2*time.Second, "the time before that")
@@ -43,11 +44,11 @@ func main() {
 	flag.Parse()
 	kinds := map[string]func(context.Context) error{
 		"transactions": transactions, "publish": publish, "jetstream": publishToJetStream,
-		"debit": debit, "credit": credit,
+		"debit": debit, "credit": credit, "fleet": fleet,
 	}
 	run := kinds[flag.Arg(0)]
 	if run == nil {
-		log.Fatal("usage: load [FLAGS] transactions | publish | jetstream | debit | credit")
+		log.Fatal("usage: load [FLAGS] transactions | publish | jetstream | debit | credit | fleet")
 	}
 	if err := run(context.Background()); err != nil {
 		log.Fatal(err)
@@ -67,45 +68,47 @@ func randomBody() []byte {
 	return body
 }
 
-// transactions prepares and commits each message by calls of its own, and waits for both.
-func transactions(ctx context.Context) error {
-	client, err := connect("bench")
+// transact prepares and commits a message by calls of its own, and waits for both.
+func transact(ctx context.Context, client *tallymq.Client, message tallymq.Message) error {
+	half, err := client.Prepare(ctx, message)
 	if err != nil {
 		return err
 	}
-	defer client.Close(ctx)
-	message := tallymq.Message{Topic: *topic, Body: randomBody()}
-	return measure(ctx, func(ctx context.Context) error {
-		half, err := client.Prepare(ctx, message)
-		if err != nil {
-			return err
-		}
-		return half.Commit(ctx)
-	})
+	return half.Commit(ctx)
 }
 
+func transactions(ctx context.Context) error { return measureClients(ctx, transact) }
+
 func publish(ctx context.Context) error {
-	client, err := connect("bench")
-	if err != nil {
-		return err
-	}
-	defer client.Close(ctx)
-	message := tallymq.Message{Topic: *topic, Body: randomBody()}
-	return measure(ctx, func(ctx context.Context) error {
+	return measureClients(ctx, func(ctx context.Context, client *tallymq.Client, message tallymq.Message) error {
 		_, err := client.Publish(ctx, message)
 		return err
 	})
 }
 
+func measureClients(ctx context.Context, send func(context.Context, *tallymq.Client, tallymq.Message) error) error {
+	message := tallymq.Message{Topic: *topic, Body: randomBody()}
+	var works []operation
+	for range *clients {
+		client, err := connect("bench")
+		if err != nil {
+			return err
+		}
+		defer client.Close(ctx)
+		works = append(works, func(ctx context.Context) error { return send(ctx, client, message) })
+	}
+	return measure(ctx, works)
+}
+
 // measure warms up, measures, and prints the summary.
-func measure(ctx context.Context, work operation) error {
-	early, err := offer(ctx, work, *warmUp)
+func measure(ctx context.Context, works []operation) error {
+	early, err := offer(ctx, *warmUp, works...)
 	if err != nil {
 		return err
 	}
 	fmt.Println("begin")
 	cpuBefore, began := cpuTime(), time.Now()
-	latencies, err := offer(ctx, work, *measured)
+	latencies, err := offer(ctx, *measured, works...)
 	if err != nil {
 		return err
 	}
@@ -133,15 +136,15 @@ func measure(ctx context.Context, work operation) error {
 	})
 }
 
-// offer repeats work on each goroutine, at least once, until the time is up. It returns the latency of each operation.
-func offer(ctx context.Context, work operation, lasting time.Duration) ([]time.Duration, error) {
+// offer repeats one of the works on each goroutine, at least once, until the time is up. It returns each latency.
+func offer(ctx context.Context, lasting time.Duration, works ...operation) ([]time.Duration, error) {
 	end := time.Now().Add(lasting)
 	latencies := make([][]time.Duration, *inFlight)
 	var callers errgroup.Group
 	for caller := range latencies {
 		callers.Go(func() error {
 			for began := time.Now(); ; {
-				if err := work(ctx); err != nil {
+				if err := works[caller%len(works)](ctx); err != nil {
 					return err
 				}
 				ended := time.Now()

@@ -61,7 +61,7 @@ func debit(ctx context.Context) error {
 				return err
 			}
 			work := func(ctx context.Context) error { return send(ctx, store) }
-			latencies, err := offer(ctx, work, time.Duration(seconds*float64(time.Second)))
+			latencies, err := offer(ctx, time.Duration(seconds*float64(time.Second)), work)
 			if err != nil {
 				return err
 			}
