@@ -32,6 +32,8 @@ DURATION_MS_MIN, DURATION_MS_MAX = 1_000, 3_600_000
 WARM_UP_MS_MAX = 600_000
 TIMEOUT_S_MAX = 600.0
 CLEAN_UP_S = 30.0
+CLIENTS_EACH_MAX = 200
+"""With three nodes, their connections fit the usual limit of 1,024 open files."""
 FIGURES = ("operations_per_s", "mb_per_s", "p50_ms", "p90_ms", "p99_ms", "p999_ms", "max_ms", "client_cpu_us")
 
 
@@ -66,6 +68,7 @@ def _body_size(text: str) -> int:
     examples=(
         "tallymq bench",
         "tallymq bench publish --size 4KiB --in-flight 256 --duration 30s --repeats 5",
+        "tallymq bench --clients 128",
         "tallymq bench transactions --rate 500 -o json",
     ),
 )
@@ -84,6 +87,9 @@ def _body_size(text: str) -> int:
 @click.option("--repeats", type=click.IntRange(1, 20), default=1, show_default=True, help="Runs; medians count.")
 @click.option("--processes", type=click.IntRange(1, 64), default=1, show_default=True,
               help="Load processes; each uses at most one core.")  # fmt: skip
+@click.option("--clients", type=click.IntRange(1, 10_000),
+              help="Client processes to imitate, each with its own connections and at least one caller; at most "
+              f"{CLIENTS_EACH_MAX} for each of --processes.  [default: --processes]")  # fmt: skip
 @click.option("--queues", type=click.IntRange(1, 1024), default=4, show_default=True, help="Queues of the topic.")
 @click.option("--keep", is_flag=True, help="Leave the topic and its messages behind.")
 @pass_run
@@ -97,6 +103,7 @@ def bench(
     warm_up_ms: int,
     repeats: int,
     processes: int,
+    clients: int | None,
     queues: int,
     keep: bool,
 ) -> None:
@@ -110,6 +117,10 @@ def bench(
     """
     if kind == "end-to-end" and processes > 1:
         raise click.UsageError("end-to-end is measured by one process: it consumes its own messages.")
+    if clients is not None:
+        if not processes <= clients <= CLIENTS_EACH_MAX * processes:
+            raise click.UsageError(f"--clients must be 1 to {CLIENTS_EACH_MAX} for each of --processes.")
+        in_flight = max(in_flight, clients)
     if in_flight < processes:
         raise click.UsageError("--in-flight is shared by --processes: it cannot be less.")
     # NaN passes the range check, and a share of 0 would mean a closed loop at full load.
@@ -128,6 +139,7 @@ def bench(
         cluster=run.cluster,
         forwarding=run.forwarding,
         credential_file=run.credential_file,
+        clients=clients or processes,
         **run.tls_files(),
     )
     # The load processes are in their own sessions, so only this process can stop them and delete the topic.
@@ -146,9 +158,14 @@ def bench(
 
 def _split_load(offer: Offer, processes: int) -> list[Offer]:
     """Return a share of the load for each process."""
-    least, more = divmod(offer.in_flight, processes)
+
+    def share(total: int, number: int) -> int:
+        return total // processes + (number < total % processes)
+
+    rate = offer.rate / processes
     return [
-        replace(offer, in_flight=least + (number < more), rate=offer.rate / processes) for number in range(processes)
+        replace(offer, in_flight=share(offer.in_flight, number), clients=share(offer.clients, number), rate=rate)
+        for number in range(processes)
     ]
 
 
@@ -240,6 +257,7 @@ def _item(offer: Offer, processes: int, duration_ms: int, results: Sequence[Resu
         "in_flight": offer.in_flight,
         "rate": offer.rate or None,
         "processes": processes,
+        "clients": offer.clients,
         "duration_ms": duration_ms,
         **{name: round(statistics.median(float(str(each[name])) for each in runs), 3) for name in FIGURES},
         "spread": round((max(rates) - min(rates)) / median, 3) if median else None,

@@ -36,6 +36,8 @@ class Offer:
     cluster: str = ""
     forwarding: Forwarding | None = None
     credential_file: str | None = None
+    clients: int = 1
+    """The clients among which the operations in flight are divided. Each has its own connections."""
 
     @property
     def tls(self) -> Tls | None:

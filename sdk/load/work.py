@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from itertools import cycle, islice
 
 from tallymq.aio import AsyncTally
 from tallymq.exceptions import TallyError
@@ -49,7 +51,7 @@ class Found:
 
 
 class Load:
-    """Offers load with one AsyncTally. After `stop`, operations in flight finish and no new ones start."""
+    """Offers load through AsyncTally. After `stop`, operations in flight finish and no new ones start."""
 
     def __init__(self, offer: Offer) -> None:
         self.offer = offer
@@ -58,7 +60,13 @@ class Load:
         self._body = os.urandom(offer.body_bytes)
         self._number = 0
         self._expected: dict[bytes, asyncio.Future[None]] = {}
-        self._tally = AsyncTally(
+        self._clients = [self._new_client() for _ in range(offer.clients)]
+        self._free = deque(islice(cycle(self._clients), offer.in_flight))
+        """Each client, once for every further operation that it may have in flight."""
+
+    def _new_client(self) -> AsyncTally:
+        offer = self.offer
+        tally = AsyncTally(
             offer.url,
             group=GROUP if offer.kind == "transactions" else "",
             timeout_s=offer.timeout_s,
@@ -69,10 +77,11 @@ class Load:
             credential_file=offer.credential_file,
         )
         if offer.kind == "transactions":
-            self._tally.check(offer.topic)(_roll_back)
+            tally.check(offer.topic)(_roll_back)
         if offer.kind == "end-to-end":
-            register = self._tally.consumer(offer.topic, group=GROUP, concurrency=CONSUMER_CONCURRENCY)
+            register = tally.consumer(offer.topic, group=GROUP, concurrency=CONSUMER_CONCURRENCY)
             register(self._received)
+        return tally
 
     def stop(self) -> None:
         """Start no more operations."""
@@ -86,8 +95,10 @@ class Load:
         one = {"publish": self._publish, "transactions": self._transact, "end-to-end": self._publish_and_wait}[
             self.offer.kind
         ]
-        async with self._tally as tally:
-            await tally.start()
+        async with AsyncExitStack() as stack:
+            for tally in self._clients:
+                await stack.enter_async_context(tally)
+                await tally.start()
             await self._offer(one, self.offer.warm_up_s)
             self.found = Found(warm_up_operations=self.found.operations)
             cpu_s, began = time.process_time(), time.perf_counter()
@@ -97,19 +108,22 @@ class Load:
             announce("end")
         return self.found
 
-    async def _offer(self, one: Callable[[], Awaitable[None]], seconds: float) -> None:
+    async def _offer(self, one: Callable[[AsyncTally], Awaitable[None]], seconds: float) -> None:
         end = time.perf_counter() + seconds
 
         def wanted() -> bool:
             return not self._stopped and self.found.failures.total() < FAILURES_MAX and time.perf_counter() < end
 
         async def timed(due: float) -> None:
+            tally = self._free.popleft()
             try:
-                await one()
+                await one(tally)
             except TallyError as error:
                 self.found.failures[error.name] += 1
                 self.found.last_failure = str(error)
                 return
+            finally:
+                self._free.append(tally)
             self.found.operations += 1
             self.found.latencies.note(time.perf_counter() - due)
 
@@ -121,21 +135,21 @@ class Load:
             self.found.unsent += count
             self.found.latencies.note(time.perf_counter() - due, count)
 
-    async def _publish(self) -> None:
-        await self._tally.publish(self.offer.topic, self._body)
+    async def _publish(self, tally: AsyncTally) -> None:
+        await tally.publish(self.offer.topic, self._body)
 
-    async def _transact(self) -> None:
-        half = await self._tally.prepare(self.offer.topic, self._body)
+    async def _transact(self, tally: AsyncTally) -> None:
+        half = await tally.prepare(self.offer.topic, self._body)
         await half.commit()
 
-    async def _publish_and_wait(self) -> None:
+    async def _publish_and_wait(self, tally: AsyncTally) -> None:
         """Publish a message and wait until its consumer has it."""
         self._number += 1
         number = self._number.to_bytes(NUMBER_BYTES, "big")
         arrived = self._expected[number] = asyncio.get_running_loop().create_future()
         try:
             async with asyncio.timeout(self.offer.timeout_s):
-                await self._tally.publish(self.offer.topic, number + self._body[NUMBER_BYTES:])
+                await tally.publish(self.offer.topic, number + self._body[NUMBER_BYTES:])
                 await arrived
         except TimeoutError:
             raise NotDelivered(f"A message was not delivered within {self.offer.timeout_s:g} s.") from None

@@ -24,7 +24,17 @@ from tallymq.proto.parsing import RATE_MAX
 SIZE_BYTES_MAX = 4_128_768
 DISK_BYTES_MIN = 8 << 30
 _RATE = re.compile(r"(\d{1,3}(?:[,_]\d{3})+|\d{1,20}(?:\.\d+)?(?:e\d\d?)?) ?([kKM]?) ?(?:/ ?([a-z]+))?", re.ASCII)
-_NEED_RATE = ("size_bytes", "retention_ms", "kind", "groups", "replicas", "disk_bytes_max", "bench", "reference")
+_NEED_RATE = (
+    "size_bytes",
+    "retention_ms",
+    "kind",
+    "groups",
+    "clients",
+    "replicas",
+    "disk_bytes_max",
+    "bench",
+    "reference",
+)
 _MULTIPLES = {"": 1, "k": 1e3, "K": 1e3, "M": 1e6}
 _PERIODS_S = {"s": 1, "sec": 1, "m": 60, "min": 60, "h": 3_600, "hour": 3_600, "d": 86_400, "day": 86_400}
 
@@ -61,6 +71,7 @@ def _disk_size(text: str) -> int:
     cls=Command,
     examples=(
         "tallymq plan --rate 20000 --size 1KiB --retention 7d",
+        "tallymq plan --rate 500 --clients 200",
         "tallymq plan --rate 1e9/day --groups 3 --disk 4TB --bench bench.json",
         "tallymq plan",
     ),
@@ -74,6 +85,8 @@ def _disk_size(text: str) -> int:
               help="How messages are sent.")  # fmt: skip
 @click.option("--groups", type=click.IntRange(0, 1_000), default=1, show_default=True,
               help="Consumer groups that receive each message.")  # fmt: skip
+@click.option("--clients", type=click.IntRange(1, 1_000_000), default=1, show_default=True,
+              help="Client processes that send the messages. Only callers in one process share frames.")  # fmt: skip
 @click.option("--replicas", type=click.IntRange(3, 5), default=3, show_default=True, help="The replication factor.")
 @click.option("--disk", "disk_bytes_max", type=_disk_size, metavar="SIZE", help="The largest disk of a node.")
 @click.option("--bench", type=click.File("rb"), help="Take CPU costs from `tallymq bench -o json`; asks no server.")
@@ -86,6 +99,7 @@ def plan(
     retention_ms: int,
     kind: str,
     groups: int,
+    clients: int,
     replicas: int,
     disk_bytes_max: int | None,
     bench: BinaryIO | None,
@@ -102,12 +116,12 @@ def plan(
         _reject_workload_options(click.get_current_context())
     trends: list[Item] | None = None
     if bench is None and not reference:
-        speed, trends = _ask_cluster(run, is_optional=rate is not None and not run.names_servers)
+        speed, trends = _ask_cluster(run, clients, is_optional=rate is not None and not run.names_servers)
     else:
         speed = sources.REFERENCE if bench is None else sources.from_bench(bench)
     item: dict[str, object] = {"workload": None, "plan": None, "source": None, "assumptions": [], "trend": trends}
     if rate is not None:
-        workload = model.Workload(rate, size_bytes, kind, groups, replicas)
+        workload = model.Workload(rate, size_bytes, kind, groups, replicas, clients)
         found = model.plan(workload, speed.slowdown, retention_ms, disk_bytes_max)
         assumptions = [speed.note, *_assumptions(workload, found)]
         item["workload"] = asdict(workload) | {"retention_ms": retention_ms}
@@ -127,7 +141,7 @@ def _reject_workload_options(context: click.Context) -> None:
             raise click.UsageError(f"{each.opts[0]} needs --rate.")
 
 
-def _ask_cluster(run: Run, *, is_optional: bool) -> tuple[sources.Speed, list[Item] | None]:
+def _ask_cluster(run: Run, clients: int, *, is_optional: bool) -> tuple[sources.Speed, list[Item] | None]:
     """Return the cluster's speed and its nodes' trends. Raises Failure, unless no answer is needed and none comes."""
     try:
         cluster = run.reader.survey()
@@ -141,7 +155,7 @@ def _ask_cluster(run: Run, *, is_optional: bool) -> tuple[sources.Speed, list[It
     if missing := [answer.node for answer in cluster.answers if answer.node not in histories]:
         note = f"The load of {', '.join(missing)} is unknown. {sources.REFERENCE.note}"
         return sources.Speed(1.0, sources.REFERENCE.source, note), trends
-    return sources.from_history(histories, cluster.replicas_per_shard), trends
+    return sources.from_history(histories, cluster.replicas_per_shard, clients), trends
 
 
 def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
@@ -149,7 +163,8 @@ def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
     assumptions = [
         "The rate is steady. For peaks, take the nodes from the peak rate and the total disk from the mean rate.",
         "Each node has a core and an SSD of its own.",
-        "Producers batch as the SDK does. Unary calls, such as RocketMQ's clients make, cost over ten times the CPU.",
+        _clients_assumption(workload),
+        "Unary calls, such as RocketMQ's clients make, cost over ten times the CPU of shared frames.",
         f"With one node lost, at most {headroom} are used.",
         "Consumers keep up: a message that a group has not finished outlasts its retention.",
         "The network figures leave out rebuilding a replica, which adds up to 64 MiB/s.",
@@ -163,6 +178,18 @@ def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
             " independent clusters. No transaction spans two of them."
         )
     return assumptions
+
+
+def _clients_assumption(workload: model.Workload) -> str:
+    if workload.clients == 1:
+        return (
+            "The callers are in one client process, or a few, and share frames. Many processes with one request each,"
+            " as under gunicorn, cost about ten times the CPU: give their number as --clients."
+        )
+    return (
+        f"{workload.clients:,} client processes send, and as many consume in each group, so"
+        f" {workload.lone_share:.0%} of the messages pay for frames of their own."
+    )
 
 
 def _print_plan(
@@ -184,6 +211,8 @@ def _print_plan(
         "Sustainable rate": f"{found.sustainable_rate:,}/s, at {found.cpu_us:,.0f} us of CPU per message",
         "With one node lost": f"{found.sustainable_rate_one_lost:,}/s, of which the workload is {used:.0%}",
     }
+    if workload.rate > found.shard_rate:
+        lines["Busy topics"] = f"spread a topic over the shards above {found.shard_rate:,}/s (`topic create --spread`)"
     run.printer.lines(lines, [Column(title, title) for title in lines])
     run.printer.heading("\nAssumptions:")
     for assumption in assumptions:

@@ -18,6 +18,11 @@ DISK_FIXED_BYTES = 2 << 30
 SIZES_BYTES = (64, 1024, 8192)
 MESSAGE_US = {"transactions": (11.5, 25.0, 70.0), "publish": (7.0, 11.0, 43.0)}
 DELIVERY_US = (20.0, 21.0, 32.0)
+# What a message adds to that if it shares no frame: the cost with 128 clients of one caller each, less the cost above.
+LONE_US = {"transactions": 330.0, "publish": 150.0}
+LONE_DELIVERY_US = 200.0
+CLIENT_FRAMES_PER_S = 100
+"""A client that sends more messages than this puts several into a frame, since a busy leader takes 10 ms to answer."""
 
 RECORD_BYTES = 20
 """Log and store space per message besides its content."""
@@ -39,11 +44,20 @@ class Workload:
     kind: str = "transactions"
     groups: int = 1
     replicas: int = 3
+    clients: int = 1
+    """The processes that send the messages. Each group is taken to have as many."""
+
+    @property
+    def lone_share(self) -> float:
+        """The part of the messages that pay for frames of their own. The reference costs include the first client's."""
+        frames_per_s = (self.clients - 1) * CLIENT_FRAMES_PER_S
+        return frames_per_s / max(frames_per_s, self.rate, 1)
 
     @property
     def reference_us(self) -> float:
         """A follower's CPU time per message on the reference machine."""
-        return self._at_size(MESSAGE_US[self.kind]) + self.groups * self._at_size(DELIVERY_US)
+        shared_us = self._at_size(MESSAGE_US[self.kind]) + self.groups * self._at_size(DELIVERY_US)
+        return shared_us + self.lone_share * (LONE_US[self.kind] + self.groups * LONE_DELIVERY_US)
 
     def _at_size(self, values: tuple[float, float, float]) -> float:
         """Interpolate between SIZES_BYTES, and extend the nearest line beyond them."""
@@ -71,6 +85,8 @@ class Plan:
     disk_bytes: int
     network_in_bytes_per_s: int
     network_out_bytes_per_s: int
+    shard_rate: int
+    """The most that a topic on one shard should get, which leaves its leader the same headroom as a node."""
 
 
 def replica_share(replicas: int, nodes: int) -> float:
@@ -134,4 +150,5 @@ def _sized(workload: Workload, slowdown: float, retention_ms: int, clusters: int
         disk_bytes=math.ceil(data_bytes / DISK_SHARE) + DISK_FIXED_BYTES,
         network_in_bytes_per_s=math.ceil(live_per_s),
         network_out_bytes_per_s=math.ceil(rate / left * copies_sent * (workload.size_bytes + RECORD_BYTES)),
+        shard_rate=math.floor(RATE_SHARE * 1e6 / (2 * workload.reference_us * slowdown)),
     )

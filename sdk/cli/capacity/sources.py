@@ -47,6 +47,7 @@ class _BenchResult(msgspec.Struct):
     body_bytes: Annotated[int, msgspec.Meta(gt=0, le=1 << 30)]
     operations_per_s: _Positive
     rate: float | None = None
+    clients: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)] = 1
     replicas: Annotated[int, msgspec.Meta(ge=1, le=16)] | None = None
     server_cpu_us: _Positive | None = None
     busiest_node_cores: float | None = None
@@ -57,7 +58,9 @@ def from_bench(file: BinaryIO) -> Speed:
     result = _read(file)
     is_consumed = result.kind == "end-to-end"
     kind = "publish" if is_consumed else result.kind
-    workload = Workload(result.operations_per_s, result.body_bytes, kind, int(is_consumed), result.replicas or 3)
+    workload = Workload(
+        result.operations_per_s, result.body_bytes, kind, int(is_consumed), result.replicas or 3, result.clients
+    )
     note = f"CPU costs are from a bench of {result.kind}, {size_text(result.body_bytes)} at {workload.rate:,.0f}/s."
     if result.server_cpu_us is not None:
         cpu_us = result.server_cpu_us
@@ -93,7 +96,7 @@ def _bad(reason: str) -> click.BadParameter:
     return click.BadParameter(f"not a usable result of `tallymq bench -o json`: {reason}.", param_hint="--bench")
 
 
-def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int) -> Speed:
+def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int, clients: int = 1) -> Speed:
     """Return the speed that the last five minutes of every node show, or REFERENCE if no node was busy enough."""
     cores = stored = prepared = stored_bytes = acknowledged = busiest = 0.0
     for history in histories.values():
@@ -110,6 +113,6 @@ def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int
         return Speed(1.0, REFERENCE.source, f"The cluster has too little load to measure. {REFERENCE.note}")
     size_bytes = round(stored_bytes / stored)
     kind = "transactions" if 2 * prepared >= stored else "publish"
-    workload = Workload(stored, size_bytes, kind, round(acknowledged / stored), replicas)
+    workload = Workload(stored, size_bytes, kind, round(acknowledged / stored), replicas, clients)
     note = f"CPU costs are from the cluster's last five minutes: {kind}, {size_text(size_bytes)} at {stored:,.0f}/s."
     return Speed(workload.slowdown(cores * 1e6 / stored), "cluster", note)
