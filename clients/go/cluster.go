@@ -66,7 +66,8 @@ type cluster struct {
 	// polled is closed when the first poll has ended. Lookups wait for it, and so need not search for a live node too.
 	polled chan struct{}
 	// spreadMs is from the latest route.
-	spreadMs atomic.Uint32
+	spreadMs  atomic.Uint32
+	busyUntil atomic.Int64 // as the time since started
 
 	// The service's time is clockMs plus the time since started, whatever the local wall clock says.
 	started      time.Time
@@ -123,6 +124,7 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 		reply   *pb.RouteReply
 		address string
 		err     error
+		took    time.Duration
 	}
 	addresses := c.addresses(turn)
 	answers := make(chan answer, len(addresses))
@@ -135,9 +137,10 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 			hedge = time.After(hedgeAfter + c.spread()/4)
 			go func() {
 				reply := &pb.RouteReply{}
+				began := time.Now()
 				err := c.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
 					&pb.RouteRequest{Topics: topics}, reply)
-				answers <- answer{reply, address, err}
+				answers <- answer{reply, address, err, time.Since(began)}
 			}()
 		}
 		select {
@@ -145,6 +148,7 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 		case a := <-answers:
 			if a.err == nil {
 				c.name.Store(&a.reply.Cluster)
+				c.noteAnswer(a.took)
 				c.setClock(a.reply.TimeMs, false)
 				return a.reply, a.address, nil
 			}

@@ -18,6 +18,9 @@ const (
 	reopenPauseMax   = 30 * time.Second
 	// patience is how long requests may fail before the client polls in spite of the stream. An election takes less.
 	patience = 3 * time.Second
+	// busyAnswer is longer than a node waits for an unknown topic.
+	busyAnswer = 1500 * time.Millisecond
+	busySpread = 15 * time.Second
 	// calmAfter is the time without a failed request that ends a period of trouble.
 	calmAfter = 2 * time.Second
 	// clockToleranceMs allows for the time that a pushed route has spent in queues.
@@ -26,8 +29,8 @@ const (
 
 // trouble is a period in which requests fail or stall.
 type trouble struct {
-	began, noted time.Time
-	addresses    map[string]bool
+	began, noted, polled time.Time
+	addresses            map[string]bool
 }
 
 func (t *trouble) note(address string) {
@@ -59,7 +62,19 @@ func (w *watch) isMissed() bool { return w.address == "" && !time.Now().Before(w
 
 // spread returns the time over which the cluster's clients spread work that can wait. It is near 0 if they are few.
 func (c *cluster) spread() time.Duration {
+	if time.Since(c.started) < time.Duration(c.busyUntil.Load()) {
+		return busySpread
+	}
 	return time.Duration(c.spreadMs.Load()) * time.Millisecond
+}
+
+// noteAnswer takes the duration of a route request. A slow answer shows a storm before the servers have counted it.
+func (c *cluster) noteAnswer(took time.Duration) {
+	var until time.Duration
+	if took >= busyAnswer {
+		until = time.Since(c.started) + 2*busySpread
+	}
+	c.busyUntil.Store(int64(until))
 }
 
 // isOverdue reports whether requests have been failing for longer than a change of leader explains. The caller holds
@@ -75,7 +90,11 @@ func (c *cluster) requestFailed(at target) {
 	defer c.mu.Unlock()
 	c.trouble.note(at.address)
 	isInvolved := c.trouble.involves(c.watch.address) || c.mustForward()
-	if c.watch.address == "" || isInvolved && c.trouble.outlasts(c.spread()/3-stuckAfter) || c.isOverdue() {
+	isDoubted := isInvolved && c.trouble.outlasts(c.spread()/3-stuckAfter) || c.isOverdue()
+	// Polls that only confirm the stream become rarer.
+	isDue := time.Since(c.trouble.polled) >= min(time.Since(c.trouble.began)/2, reopenPauseMax)
+	if c.watch.address == "" || isDoubted && isDue {
+		c.trouble.polled = time.Now()
 		signal(c.wake)
 	} else {
 		c.probeNodes()
@@ -191,7 +210,9 @@ func (c *cluster) runWatch(ctx context.Context, address string, first *pb.RouteR
 func (c *cluster) readRoutes(ctx context.Context, address string, reply *pb.RouteReply) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	limit := func() time.Duration { return silentHeartbeats * time.Duration(reply.HeartbeatMs) * time.Millisecond }
+	limit := func() time.Duration {
+		return silentHeartbeats*time.Duration(reply.HeartbeatMs)*time.Millisecond + c.spread()
+	}
 	silence := time.AfterFunc(limit(), cancel)
 	defer silence.Stop()
 	callCtx, conn, err := c.dial(ctx, target{address: address})

@@ -190,6 +190,9 @@ class Leaders:
         routes = self.routes
         is_blind = routes.watch.address in failing or (routes.is_forwarding and bool(self._troubles))
         if routes.slow or is_blind or any(wait.is_lost for wait in self._waits):
+            if routes.watch.address:
+                # Polls that only confirm the stream become rarer.
+                pause_s = max(pause_s, min(FRESH_S, routes.watch.trouble.duration_s / 2))
             routes.recover(failing.union(routes.slow), pause_s=pause_s)
             return
         routes.suspect(failing)

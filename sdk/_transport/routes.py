@@ -369,7 +369,9 @@ class Routes:
         channel, request = self._channels.of(address), messaging_pb2.RouteRequest(topics=names)
         # A repeated request starts again at the end of a busy node's queue, so it gets more time.
         timeout_s = ASK_TIMEOUT_S * (REPEAT_FACTOR if address in self._problems else 1) + self.watch.spread_s
+        began = asyncio.get_running_loop().time()
         reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, timeout_s)
+        self.watch.note_answer(asyncio.get_running_loop().time() - began)
         self._channels.pin_cluster(reply.cluster)
         if address.endswith(FORWARDING) and not reply.forwards:
             # A load balancer may pick an upgraded node next time.

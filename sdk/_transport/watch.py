@@ -24,6 +24,9 @@ PATIENCE_S = 3.0
 """How long requests may fail before the client polls in spite of the stream. An election takes less."""
 STUCK_S = 0.5
 """A request that is unanswered for this long may be at a former leader."""
+BUSY_ANSWER_S = 1.5
+"""Longer than a node waits for an unknown topic."""
+BUSY_SPREAD_S = 15.0
 CALM_S = 2.0
 """Trouble has ended once no request has failed for this long."""
 
@@ -47,9 +50,10 @@ class Trouble:
         """Return whether requests are failing at this node."""
         return self._is_current and address in self._addresses
 
-    def outlasts(self, seconds: float) -> bool:
-        """Return whether requests have been failing for this long."""
-        return self._is_current and self._noted_time - self._began_time >= seconds
+    @property
+    def duration_s(self) -> float:
+        """For how long requests have been failing; 0 if they are not."""
+        return self._noted_time - self._began_time if self._is_current else 0.0
 
     @property
     def _is_current(self) -> bool:
@@ -78,16 +82,21 @@ class RouteWatch:
         self._failures = 0
         self._retry_time = 0.0
         self._resume_time = 0.0
+        self._busy_until = 0.0
 
     @property
     def spread_s(self) -> float:
         """The time over which the cluster's clients spread work that can wait. It is near 0 if they are few."""
-        return self.latest.spread_ms / 1_000
+        return BUSY_SPREAD_S if _now() < self._busy_until else self.latest.spread_ms / 1_000
+
+    def note_answer(self, took_s: float) -> None:
+        """Take the duration of a route request. A slow answer shows a storm before the servers have counted it."""
+        self._busy_until = _now() + 2 * BUSY_SPREAD_S if took_s >= BUSY_ANSWER_S else 0.0
 
     @property
     def is_overdue(self) -> bool:
         """Whether requests have been failing for longer than a change of leader explains."""
-        return self.trouble.outlasts(PATIENCE_S + self.spread_s / 2)
+        return self.trouble.duration_s >= PATIENCE_S + self.spread_s / 2
 
     @property
     def is_reliable(self) -> bool:
@@ -95,7 +104,7 @@ class RouteWatch:
 
         A node at which requests fail may be frozen or cut off. With many clients it is more likely busy, and gets time.
         """
-        is_doubted = self.trouble.involves(self.address) and self.trouble.outlasts(self.spread_s / 3 - STUCK_S)
+        is_doubted = self.trouble.involves(self.address) and self.trouble.duration_s >= self.spread_s / 3 - STUCK_S
         return bool(self.address) and not is_doubted and not self.is_overdue
 
     @property
@@ -150,7 +159,7 @@ class RouteWatch:
             await stream.write(messaging_pb2.WatchRoutesRequest())
             await stream.end()
             while True:
-                async with asyncio.timeout(SILENT_HEARTBEATS * self.latest.heartbeat_ms / 1_000):
+                async with asyncio.timeout(SILENT_HEARTBEATS * self.latest.heartbeat_ms / 1_000 + self.spread_s):
                     reply = await stream.read()
                 if reply is None:
                     return

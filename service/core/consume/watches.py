@@ -18,7 +18,7 @@ from tallymq.txn.queries import lookup
 WOKEN_FIRST = 2
 """How many of a group's competing pollers are woken for new messages."""
 FOLLOW_UP_S = 0.02
-"""While messages are left, twice as many further pollers are woken after each such pause."""
+"""While messages are left, further pollers are woken after each such pause: twice as many if none was taken."""
 
 _Waiting = dict[asyncio.Future[None], Sequence[int]]
 """The shards of each watch, oldest first."""
@@ -35,6 +35,7 @@ class _FollowUp:
 
     queues: set[int] = field(default_factory=set)
     unwoken: int = 0
+    messages_left: int = 0
 
 
 class Watches:
@@ -94,7 +95,7 @@ class Watches:
                 place = (shard, topic, readers.group)
                 if place not in self._follow_ups:
                     self._follow_ups[place] = _FollowUp()
-                    asyncio.get_running_loop().call_later(FOLLOW_UP_S, self._follow_up, place, 2 * WOKEN_FIRST)
+                    asyncio.get_running_loop().call_later(FOLLOW_UP_S, self._follow_up, place, WOKEN_FIRST)
                 self._follow_ups[place].queues.add(queue)
                 self._follow_ups[place].unwoken = len(waiting) - WOKEN_FIRST
 
@@ -103,15 +104,20 @@ class Watches:
         number, topic, group = place
         follow_up = self._follow_ups.pop(place)
         shard = self._cluster.shards[number]
-        waiting = self._open.get(topic, {}).get(_Readers(group, competes=True))
-        if not waiting or not shard.is_leader:
+        waiting = self._open.get(topic, {}).get(_Readers(group, competes=True), {})
+        if not shard.is_leader:
             return
-        if any(lookup.leasable_max(shard.view, group, topic, queue, shard.clock_ms) for queue in follow_up.queues):
+        left = sum(lookup.leasable_max(shard.view, group, topic, queue, shard.clock_ms) for queue in follow_up.queues)
+        if left < follow_up.messages_left:
+            # A queue serves one lease at a time, so more pollers at once would come back empty.
+            count = WOKEN_FIRST
+            follow_up.unwoken = len(waiting)
+        if left and follow_up.unwoken > 0:
             _wake(waiting, number, count)
             follow_up.unwoken -= count
-            if follow_up.unwoken > 0:
-                self._follow_ups[place] = follow_up
-                asyncio.get_running_loop().call_later(FOLLOW_UP_S, self._follow_up, place, 2 * count)
+            follow_up.messages_left = left
+            self._follow_ups[place] = follow_up
+            asyncio.get_running_loop().call_later(FOLLOW_UP_S, self._follow_up, place, 2 * count)
 
     def end_group(self, shard: int, group: str) -> None:
         """End a group's watches on a shard, because its options changed."""

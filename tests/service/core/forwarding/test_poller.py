@@ -7,7 +7,9 @@ import pytest
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.service.core.access import Principal
+from tallymq.service.core.consume import watches as watches_module
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.forwarding import poller
 from tests.service.bootstrapped import until
 from tests.service.running import SECONDS
 from tests.support.operations import admin_of
@@ -27,8 +29,8 @@ def publish(broker, *bodies):
     return broker.publish(CALLER, Frame([encoded]))
 
 
-def fetch(broker, records_max=0, wait_ms=50_000, **named):
-    options = ConsumerOptions("readers", "orders", 1, records_max=records_max)
+def fetch(broker, records_max=0, wait_ms=50_000, consumer=1, **named):
+    options = ConsumerOptions("readers", "orders", consumer, records_max=records_max)
     return asyncio.ensure_future(broker.fetch(CALLER, options, wait_ms=wait_ms, **named))
 
 
@@ -49,6 +51,20 @@ async def test_idle_fetches_share_one_watch_and_are_served_oldest_first(broker, 
     for poll in polls:
         poll.cancel()
     await until(lambda: watches(instant) == 0 and not broker._pollers)
+
+
+async def test_messages_wake_only_as_many_consumers_as_they_need(broker, instant, monkeypatch):
+    monkeypatch.setattr(poller, "WATCH_MS", 60_000)
+    polls = [fetch(broker, 1, consumer=number) for number in range(1, 41)]
+    await until(lambda: watches(instant) == len(polls))
+    pollers = list(broker._pollers.values())
+    rounds = sum(each._rounds for each in pollers)
+    await publish(broker, b"a")
+    await until(lambda: any(poll.done() for poll in polls) and watches(instant) == len(polls) - 1)
+    # On a slow machine, some follow-ups come before the first lease.
+    assert sum(each._rounds for each in pollers) - rounds <= 8 * watches_module.WOKEN_FIRST
+    await publish(broker, *[b"b"] * (len(polls) - 1))
+    assert [len(bodies(found)) for found in await asyncio.wait_for(asyncio.gather(*polls), 30)] == [1] * len(polls)
 
 
 async def test_what_exceeds_a_fetch_s_bytes_goes_to_the_next_or_back_without_an_attempt(broker):
