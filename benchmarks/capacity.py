@@ -1,7 +1,8 @@
 """Compare `tallymq plan` with real runs: `python -m benchmarks.capacity [--seconds 8]`. It takes about two minutes.
 
 One `tallymq bench` calibrates the planner. It then predicts three other workloads, and each runs twice: in a closed
-loop for its sustainable rate, and on a new cluster at half of the predicted rate for its disk use.
+loop for its sustainable rate, and on a new cluster at half of the predicted rate for its disk use. A fourth has
+many clients, and runs only in the closed loop.
 
 The three nodes are confined to three cores, or to all but one on a smaller machine, and the load gets the rest. The
 predictions are scaled to those cores. A rate is valid only if the nodes were busy and other processes were not.
@@ -34,6 +35,7 @@ NODE_CORES = CORES[: min(NODES, len(CORES) - 1)] or CORES
 LOAD_CORES = CORES[len(NODE_CORES) :] or CORES
 SETTINGS = {"shards": NODES, "spread_queues": True, "balance_interval_ms": 500}
 CALLERS = 256
+CLIENTS = 128
 CALIBRATION = ("transactions", 1024)
 WORKLOADS = (("transactions", 256), ("publish", 4096), ("end-to-end", 2048))
 BLOCK_BYTES = 4096
@@ -116,14 +118,17 @@ def compare_rates(seconds: int) -> float:
         slowdown = speed.slowdown * NODES / len(NODE_CORES)
         print(f"calibration: {calibration['server_cpu_us']} us per transaction, {speed.slowdown:.2f} x the reference")
         print("\nmessages/s           predicted      real  error   CPU us: predicted   real  error  nodes busy  others")
-        for kind, size_bytes in WORKLOADS:
-            workload, real = workload_of(kind, size_bytes), bench(cluster, kind, size_bytes, seconds)
+        for kind, size_bytes, clients in (*((*each, 1) for each in WORKLOADS), (*CALIBRATION, CLIENTS)):
+            workload = replace(workload_of(kind, size_bytes), clients=clients)
+            options = ("--clients", clients, "--in-flight", clients) if clients > 1 else ()
+            real = bench(cluster, kind, size_bytes, seconds, *options)
             predicted, rate = model.sustainable_rate(workload, slowdown, NODES), real["operations_per_s"]
             predicted_us, real_us = len(NODE_CORES) * 1e6 / predicted, real["server_cpu_us"]
             print(
                 f"{kind:12} {size_bytes:5} B {predicted:9,.0f} {rate:9,.0f} {predicted / rate - 1:+6.0%} "
                 f"{predicted_us:19.1f} {real_us:6.1f} {predicted_us / real_us - 1:+6.0%} "
-                f"{real_us * rate / 1e6 / len(NODE_CORES):11.0%} {real['others_cores']:7.2f}",
+                f"{real_us * rate / 1e6 / len(NODE_CORES):11.0%} {real['others_cores']:7.2f}"
+                + (f"  from {clients} clients" if clients > 1 else ""),
                 flush=True,
             )
     return slowdown

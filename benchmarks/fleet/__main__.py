@@ -21,6 +21,7 @@ from typing import NamedTuple
 from benchmarks.compiled import HERE, build_go
 from benchmarks.fleet.clients import RATE, TOPICS, Fleet, running_fleet
 from benchmarks.library import jetstream, messages
+from benchmarks.runs import standing_still
 from benchmarks.works import GO_PUBLISH_FLEET
 from tallymq import Tally
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
@@ -192,7 +193,8 @@ def against_nats(rig: Rig) -> Iterator[Row]:
     with rig.cluster() as cluster, jetstream.rival(work, cluster.nodes[0].folder.parent, options) as rival:
         for topic in TOPICS[:ROUNDS]:
             ours.append(messages.measure(cluster, work, topic, options).operations_per_s)
-            theirs.append(rival().operations_per_s)
+            with standing_still(cluster):
+                theirs.append(rival().operations_per_s)
     ratio = statistics.median(own / other for own, other in zip(ours, theirs, strict=True))
     measured = f"{ratio:.2f}: {statistics.median(ours):,.0f}/s against {statistics.median(theirs):,.0f}/s"
     yield Row(f"publishes from {work.clients} clients, against NATS {jetstream.VERSION}", measured, "0.4")

@@ -153,7 +153,7 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     _integer("checks_per_session", 64, "checks", 1, 10_000, "Checks in flight to one producer."),
     _integer("connections_max", 10_000, "connections", 1, 1_000_000, "Connections of clients; each is an open file."),
     _integer("http_requests_max", 2_048, "requests", 1, 100_000, "HTTP API requests in progress, with long polls."),
-    _integer("sessions_max", 10_000, "streams", 1, 1_000_000, "Sessions of producers, and as many produce streams."),
+    _integer("sessions_max", 10_000, "streams", 1, 1_000_000, "Limit for each of check, produce and route streams."),
     _integer(
         "subscriptions_max", 10_000, "streams", 1, 1_000_000, "Limit for each of subscriptions, fetches, browses."
     ),

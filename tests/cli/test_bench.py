@@ -18,6 +18,7 @@ from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tests.cli.conftest import Outcome, Tallymq
 from tests.cli.started import started
+from tests.support.calls import calls_of
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
@@ -56,6 +57,14 @@ def test_it_publishes_the_reported_count_and_keeps_the_topic_on_request(node: Ta
     assert (found["kind"], found["in_flight"], found["processes"], found["rate"]) == ("publish", 8, 2, None)
     assert "is kept" in ran.err
     assert node("topic", "delete", found["topic"], "--yes").code == 0
+
+
+def test_clients_with_one_caller_each_share_no_frames(node: Tallymq, cluster: Cluster) -> None:
+    before = calls_of(cluster.nodes)
+    found = node("bench", "publish", *BRIEFLY, "--in-flight", "1", "--clients", "6").data
+    assert (found["clients"], found["in_flight"]) == (6, 6)
+    assert (calls_of(cluster.nodes) - before)["Produce.publish"] == found["runs"][0]["operations"]
+    assert node("bench", "--clients", "201").code == node("bench", "--clients", "1", "--processes", "2").code == 2
 
 
 def test_it_commits_at_a_rate_and_deletes_its_topic(node: Tallymq) -> None:

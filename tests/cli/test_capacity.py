@@ -236,6 +236,24 @@ def test_only_a_server_that_was_not_named_may_be_missing(bare, monkeypatch):
     assert bare(*words).code == bare(*words, "--rate", "100", "--server", f"127.0.0.1:{port}").code == 5
 
 
+def test_many_clients_cost_more_until_their_rates_fill_frames(offline):
+    def plan(rate, clients):
+        return offline("--rate", rate, "--groups", "0", "--clients", clients).data
+
+    shared, lone, busy = plan("700", "1"), plan("700", "128"), plan("700k", "128")
+    assert lone["plan"]["cpu_us"] > 10 * shared["plan"]["cpu_us"]
+    assert busy["plan"]["cpu_us"] < 1.5 * shared["plan"]["cpu_us"]
+    assert lone["plan"]["shard_rate"] < 1_000 < shared["plan"]["shard_rate"]
+    assert "--clients" in " ".join(shared["assumptions"])
+    assert "128 client processes" in " ".join(lone["assumptions"])
+
+
+def test_a_bench_of_many_clients_gives_the_cost_of_as_many(with_bench):
+    result = BENCH | OF_NODES | {"clients": 128}
+    assert with_bench(result, "--clients", "128").data["plan"]["cpu_us"] == OF_NODES["server_cpu_us"]
+    assert with_bench(result).data["plan"]["cpu_us"] < OF_NODES["server_cpu_us"] / 10
+
+
 def test_the_guide_shows_what_the_command_prints(bare):
     examples = re.findall(r"```console\n\$ tallymq (.*?)\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
     assert len(examples) == 2

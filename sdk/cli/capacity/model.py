@@ -18,9 +18,10 @@ DISK_FIXED_BYTES = 2 << 30
 SIZES_BYTES = (64, 1024, 8192)
 MESSAGE_US = {"transactions": (11.5, 25.0, 70.0), "publish": (7.0, 11.0, 43.0)}
 DELIVERY_US = (20.0, 21.0, 32.0)
-# What a message adds to that if it shares no frame: the cost with 128 clients of one caller each, less the cost above.
+# What a message adds if it shares no frame. From 128 clients of one caller each, on Intel Xeon cores.
 LONE_US = {"transactions": 330.0, "publish": 150.0}
-LONE_DELIVERY_US = 200.0
+LONE_DELIVERY_US = LONE_US["transactions"]
+"""An estimate: a lease and an acknowledgement are two commands too."""
 CLIENT_FRAMES_PER_S = 100
 """A client that sends more messages than this puts several into a frame, since a busy leader takes 10 ms to answer."""
 
