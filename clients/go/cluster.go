@@ -148,7 +148,7 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 		case a := <-answers:
 			if a.err == nil {
 				c.name.Store(&a.reply.Cluster)
-				c.noteAnswer(a.took)
+				c.noteAnswer(a.reply, a.took)
 				c.setClock(a.reply.TimeMs, false)
 				return a.reply, a.address, nil
 			}

@@ -69,9 +69,9 @@ func (c *cluster) spread() time.Duration {
 }
 
 // noteAnswer takes the duration of a route request. A slow answer shows a storm before the servers have counted it.
-func (c *cluster) noteAnswer(took time.Duration) {
+func (c *cluster) noteAnswer(reply *pb.RouteReply, took time.Duration) {
 	var until time.Duration
-	if took >= busyAnswer {
+	if took >= busyAnswer && reply.HeartbeatMs != 0 {
 		until = time.Since(c.started) + 2*busySpread
 	}
 	c.busyUntil.Store(int64(until))
@@ -194,6 +194,7 @@ func (c *cluster) runWatch(ctx context.Context, address string, first *pb.RouteR
 	if time.Since(began) >= reopenPauseMax {
 		failures = 0
 	}
+	c.busyUntil.Store(0) // The node may have been slow because it was starting or dying.
 	turn := rand.N(c.spread()/2 + 1)
 	c.watch = watch{failures: failures + 1, resumeAt: time.Now().Add(turn)}
 	if failures > 0 {

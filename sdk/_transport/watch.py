@@ -87,7 +87,7 @@ class RouteWatch:
     @property
     def spread_s(self) -> float:
         """The time over which the cluster's clients spread work that can wait. It is near 0 if they are few."""
-        return BUSY_SPREAD_S if _now() < self._busy_until else self.latest.spread_ms / 1_000
+        return BUSY_SPREAD_S if self.address and _now() < self._busy_until else self.latest.spread_ms / 1_000
 
     def note_answer(self, took_s: float) -> None:
         """Take the duration of a route request. A slow answer shows a storm before the servers have counted it."""

@@ -90,7 +90,6 @@ def test_an_idle_client_makes_no_calls_and_at_most_two_in_a_failover(cluster, tm
         victim.wait_ready()
         wait_for_streams(cluster.nodes)
         made = calls_of(others) - before
-    print(made)
     assert made["Route"] + made["GetNode"] <= 2 * CLIENTS, made
 
 
