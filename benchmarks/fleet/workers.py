@@ -77,7 +77,7 @@ def main() -> None:
     parser.add_argument("--workers", type=int, default=64, help="the number of processes (64)")
     parser.add_argument("--seconds", type=float, default=60.0, help="how long they idle (60)")
     given = parser.parse_args()
-    multiprocessing.set_forkserver_preload([__spec__.name])
+    multiprocessing.set_forkserver_preload([each.__module__ for each in (Tally, Cluster, Postgres)])
     with tempfile.TemporaryDirectory() as folder, Cluster.create(Path(folder), 1) as cluster, RoomyPostgres() as server:
         cluster.start()
         print("| mode | with a consumer | connections of each | statements a minute of each |\n|" + " --- |" * 4)

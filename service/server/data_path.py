@@ -82,4 +82,4 @@ class DataPath:
 
     def _resume_reads(self, position: Position) -> None:
         self.delivery.grew(position.topic, position.queue, position.group)
-        self.consumers.watches.grew(position.shard, position.topic, position.group)
+        self.consumers.watches.grew(position.shard, position.topic, position.queue, position.group)

@@ -79,9 +79,12 @@ def wait_for_streams(nodes):
 @pytest.mark.parametrize("end", [Node.kill, pytest.param(Node.stop, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("fleet", [python_fleet, pytest.param(go_fleet, marks=pytest.mark.needs_go)])
 def test_an_idle_client_makes_no_calls_and_at_most_two_in_a_failover(cluster, tmp_path, fleet, end):
+    at_start = calls_of(cluster.nodes)
     with fleet(cluster, tmp_path):
         wait_for_streams(cluster.nodes)
         wait_until_quiet(cluster.nodes)
+        # Only a slow connection is a reason to probe a node whose address the program has given.
+        assert (calls_of(cluster.nodes) - at_start)["GetNode"] <= 2 * CLIENTS
         victim = cluster.node(cluster.wait_leaders()[0])
         others = [node for node in cluster.nodes if node is not victim]
         before = calls_of(others)
