@@ -295,8 +295,8 @@ class Routes:
         self.suspect(addresses)
         if not self.watch.is_reliable and self.is_older(max(pause_s, self.watch.spread_s / 4)):
             self.refresh_soon(topics)
-        elif self.watch.address:
-            # A failure makes the table forget leaders, which no push restores if they have not changed.
+        if self.watch.address:
+            # A failure makes the table forget leaders. No push restores unchanged ones, and a busy node defers polls.
             self._take_leaders([each for each in self.watch.latest.shards if each.shard not in self.leaders], asks=0)
             self.on_change()
 
