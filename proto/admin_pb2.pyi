@@ -2156,14 +2156,16 @@ class NodeReport(_message.Message):
     def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
-    __slots__ = ("sync_ms", "pending_sync_ms", "syncs")
+    __slots__ = ("sync_ms", "pending_sync_ms", "syncs", "last_sync_ms")
     SYNC_MS_FIELD_NUMBER: _ClassVar[int]
     PENDING_SYNC_MS_FIELD_NUMBER: _ClassVar[int]
     SYNCS_FIELD_NUMBER: _ClassVar[int]
+    LAST_SYNC_MS_FIELD_NUMBER: _ClassVar[int]
     sync_ms: int
     pending_sync_ms: int
     syncs: int
-    def __init__(self, sync_ms: _Optional[int] = ..., pending_sync_ms: _Optional[int] = ..., syncs: _Optional[int] = ...) -> None: ...
+    last_sync_ms: int
+    def __init__(self, sync_ms: _Optional[int] = ..., pending_sync_ms: _Optional[int] = ..., syncs: _Optional[int] = ..., last_sync_ms: _Optional[int] = ...) -> None: ...
 
 class StalledReplica(_message.Message):
     __slots__ = ("shard", "node", "duration_ms")

@@ -31,6 +31,7 @@ class DiskStatus:
     sync_ms: int = 0
     pending_sync_ms: int = 0
     syncs: int = 0
+    last_sync_ms: int = 0
 
 
 class SyncTimes:

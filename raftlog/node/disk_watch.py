@@ -55,7 +55,12 @@ class DiskWatch:
     def status(self) -> DiskStatus:
         """The disk's speed now."""
         jobs, _ = self._syncer.finished
-        return DiskStatus(self._times.typical_ms, int(self._syncer.running_s * 1000), jobs)
+        return DiskStatus(
+            sync_ms=self._times.typical_ms,
+            pending_sync_ms=int(self._syncer.running_s * 1000),
+            syncs=jobs,
+            last_sync_ms=int(self._syncer.last_s * 1000),
+        )
 
     async def run(self) -> None:
         """Sample until cancelled."""

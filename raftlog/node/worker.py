@@ -24,6 +24,8 @@ class Worker:
         # SimpleQueue is written in C and is several times cheaper than Queue. `start` enforces the bound.
         self._work: queue.SimpleQueue[tuple[Callable[[], object], Done] | None] = queue.SimpleQueue()
         self._pending = 0
+        self.last_s = 0.0
+        """The duration of the last job that succeeded. It is set before `finished` counts that job."""
         self.finished = (0, 0.0)
         """How many jobs have succeeded, and their total duration in seconds.
 
@@ -78,8 +80,9 @@ class Worker:
             self._began_s = began_s = time.monotonic()
             try:
                 work()
+                self.last_s = time.monotonic() - began_s
                 jobs, took_s = self.finished
-                self.finished = jobs + 1, took_s + time.monotonic() - began_s
+                self.finished = jobs + 1, took_s + self.last_s
             except Exception as raised:  # noqa: BLE001 - passed to the caller
                 error = raised
             self._began_s = None

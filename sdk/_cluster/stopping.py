@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Set
 
-from tallymq._cluster.health import PROBLEM, Finding, flaw_of
+from tallymq._cluster.health import PROBLEM, UNUSABLE_SYNC_MS, Finding, flaw_of
 from tallymq._cluster.survey import Answer, Survey
 
 PROBE_GROUP = "tallymq-ok-to-stop"
@@ -124,6 +124,9 @@ def _unsynced(cluster: Survey, since: Survey) -> dict[str, str]:
         elif answer.report.HasField("disk"):
             if answer.report.disk.syncs <= before.report.disk.syncs:
                 found[answer.node] = _NOT_SYNCED
+            elif answer.report.disk.last_sync_ms >= UNUSABLE_SYNC_MS:
+                # The median shows a slowdown only after five seconds.
+                found[answer.node] = "has synced its disk only slowly since the question was asked"
         elif not any(
             # One log holds all of a node's shards, so a new durable entry in any of them shows that the disk works.
             _synced_index(replica.status.shard, answer.node, cluster) > replica.status.last_index

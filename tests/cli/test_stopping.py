@@ -103,6 +103,13 @@ def test_what_cannot_be_told_is_a_no():
     assert checks(incomplete, "n2") == [("unknown", "shard 2")]
 
 
+def test_a_disk_that_has_just_become_slow_does_not_count():
+    later = with_disks(2)
+    later.answers[2].report.disk.last_sync_ms = 1_000
+    assert checks(later, "n2", since=with_disks()) == [("unknown", "shards 0, 1")]
+    assert checks(later, "n3", since=with_disks()) == []
+
+
 def test_a_voter_must_have_synced_and_caught_up_since_the_question():
     first, later = with_disks(), with_disks(2)
     assert checks(later, "n2", since=first) == []

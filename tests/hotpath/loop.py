@@ -42,6 +42,7 @@ class VirtualWorker:
     """Replaces a worker thread: works at once and reports completion after SYNC_S, or later while `is_held`."""
 
     running_s = 0.0
+    last_s = 0.0
 
     def __init__(self, _name: str, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

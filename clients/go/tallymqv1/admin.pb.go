@@ -2081,7 +2081,7 @@ type PurgeTopicReply struct {
 	// Whether it omits groups: those that the caller may not describe, or those beyond 1,000.
 	HasHidden bool `protobuf:"varint,3,opt,name=has_hidden,json=hasHidden,proto3" json:"has_hidden,omitempty"`
 	// In a dry run by time: delayed messages that stay, because versions before 0.5.0 did not record when they were
-	// published. [messages, 0 to 2^63 - 1]
+	// published, or because the time has stepped back since. [messages, 0 to 2^63 - 1]
 	Undated uint64 `protobuf:"varint,4,opt,name=undated,proto3" json:"undated,omitempty"`
 	// The token that purges what a dry run has counted, and nothing that was stored later. [place, 39 bytes]
 	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
@@ -12675,7 +12675,9 @@ type DiskStatus struct {
 	// How long the unfinished sync has been running; 0 = there is none. [ms, 0 to 2^63 - 1]
 	PendingSyncMs uint64 `protobuf:"varint,2,opt,name=pending_sync_ms,json=pendingSyncMs,proto3" json:"pending_sync_ms,omitempty"`
 	// The syncs that have finished since startup. [calls, 0 to 2^63 - 1]
-	Syncs         uint64 `protobuf:"varint,3,opt,name=syncs,proto3" json:"syncs,omitempty"`
+	Syncs uint64 `protobuf:"varint,3,opt,name=syncs,proto3" json:"syncs,omitempty"`
+	// How long the last finished sync took; 0 before 0.5.0. [ms, 0 to 2^63 - 1]
+	LastSyncMs    uint64 `protobuf:"varint,4,opt,name=last_sync_ms,json=lastSyncMs,proto3" json:"last_sync_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12727,6 +12729,13 @@ func (x *DiskStatus) GetPendingSyncMs() uint64 {
 func (x *DiskStatus) GetSyncs() uint64 {
 	if x != nil {
 		return x.Syncs
+	}
+	return 0
+}
+
+func (x *DiskStatus) GetLastSyncMs() uint64 {
+	if x != nil {
+		return x.LastSyncMs
 	}
 	return 0
 }
@@ -19095,12 +19104,14 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fblocked_keys\x18\x1a \x03(\v2\x16.tallymq.v1.BlockedKeyR\vblockedKeys\x12H\n" +
 	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflicts\x12K\n" +
 	"\x12unprotected_groups\x18( \x03(\v2\x1c.tallymq.v1.UnprotectedGroupR\x11unprotectedGroupsB\x0f\n" +
-	"\r_disk_full_ms\"c\n" +
+	"\r_disk_full_ms\"\x85\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x17\n" +
 	"\async_ms\x18\x01 \x01(\x04R\x06syncMs\x12&\n" +
 	"\x0fpending_sync_ms\x18\x02 \x01(\x04R\rpendingSyncMs\x12\x14\n" +
-	"\x05syncs\x18\x03 \x01(\x04R\x05syncs\"[\n" +
+	"\x05syncs\x18\x03 \x01(\x04R\x05syncs\x12 \n" +
+	"\flast_sync_ms\x18\x04 \x01(\x04R\n" +
+	"lastSyncMs\"[\n" +
 	"\x0eStalledReplica\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1f\n" +
