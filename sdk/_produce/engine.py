@@ -172,6 +172,8 @@ class Engine:
             linger.release()
 
     async def _store(self, kind: Kind, outgoing: Outgoing, deadline: float, open_ids: OpenIds | None) -> Any:  # noqa: ANN401 - a receipt or a handle
+        if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
+            await self.routes.confirm_key_order(outgoing.topic, deadline)
         self._check_open()
         item = Item(self.loop.create_future(), deadline)
         item.outgoing = outgoing
@@ -292,6 +294,8 @@ class Engine:
 
     async def make_item(self, outgoing: Outgoing, deadline: float) -> tuple[int, Item]:
         """Return the shard and the item of a message, for `send_cross_shard`. Raises TallyError."""
+        if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
+            await self.routes.confirm_key_order(outgoing.topic, deadline)
         self._check_open()
         shards = await self.routes.queue_shards(outgoing.topic, deadline)
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
@@ -35,6 +36,8 @@ ISOLATED_S = 3.0
 """Reconnect to a forwarder that has known no leader for this long: a load balancer may then pick another node."""
 UNKNOWN_TOPIC_LOOKUPS = 3
 """A new topic may not have reached the first node that is asked."""
+ORDER_FRESH_S = 1.0
+"""An older route is fetched again before a message is refused for lacking a key."""
 NO_SERVER_S = 1.0
 """Warn if no server could be reached for this long after the first attempt. Calls go on waiting: it may be starting."""
 CLOCK_TOLERANCE_MS = 5_000
@@ -115,6 +118,7 @@ class Routes:
         self.leaderless: dict[int, Leaderless] = {}
         self._asked: dict[str, int] = {}
         self._request_count = 0
+        self._epoch = 0
         self._terms: dict[int, int] = {}
         self.topics: dict[str, tuple[int, ...]] = {}
         self.first_counts: dict[str, int] = {}
@@ -251,6 +255,17 @@ class Routes:
             retry += 1
         return self.topics[topic]
 
+    async def confirm_key_order(self, topic: str, deadline: float) -> None:
+        """Refresh a key-ordered topic, which may have been recreated without key order. No push would report that.
+
+        The known route stays if no node answers soon.
+        """
+        is_refreshing = self._refresh_task is not None and not self._refresh_task.done()
+        if is_refreshing or self.is_older(ORDER_FRESH_S):
+            self._wanted[topic] = None
+            with suppress(TallyError):
+                await self.refresh_by(min(deadline, asyncio.get_running_loop().time() + ASK_TIMEOUT_S))
+
     async def refresh_by(self, deadline: float) -> None:
         """Refresh, or raise Unavailable at `deadline` (loop time). The request continues for other callers."""
         try:
@@ -297,8 +312,10 @@ class Routes:
             self.refresh_soon(topics)
         if self.watch.address:
             # A failure makes the table forget leaders. No push restores unchanged ones, and a busy node defers polls.
-            self._take_leaders([each for each in self.watch.latest.shards if each.shard not in self.leaders], asks=0)
-            self.on_change()
+            forgotten = [each for each in self.watch.latest.shards if each.shard not in self.leaders]
+            self._take_leaders(forgotten, asks=0)
+            if any(each.shard in self.leaders for each in forgotten):
+                self.on_change()
 
     def suspect(self, addresses: Collection[str]) -> None:
         """Find out whether any of these nodes is hidden. With nodes that push nothing, each poll does that."""
@@ -358,6 +375,7 @@ class Routes:
     async def _pushed(self, address: str, reply: messaging_pb2.RouteReply) -> None:
         await self._choose_path(address + FORWARDING if self._forwarder else address, reply)
         self._take_nodes(address, {node.node: node.client_address for node in reply.nodes})
+        self._take_epoch(reply.epoch)
         self._take_leaders(reply.shards, asks=0)
         self.on_change()
         # A pushed time may be old, so only a poll sets the clock.
@@ -473,6 +491,12 @@ class Routes:
             if len(advertised) > 1 and node not in known and at not in (advertised[node], self._forwarder):
                 log.warning("%s advertises %s, so %s is tried. Set its `advertise`.", node, advertised[node], at)
 
+    def _take_epoch(self, epoch: int) -> None:
+        if epoch > self._epoch:
+            # Terms start over in a restored cluster.
+            self._epoch = epoch
+            self._terms.clear()
+
     def _take_leaders(self, shards: Iterable[messaging_pb2.RouteShard], asks: int) -> None:
         for shard in shards:
             address = self.addresses.get(shard.leader, "")
@@ -488,6 +512,7 @@ class Routes:
         self._problems.clear()
         self.clock.reported(reply.time_ms, by_leader=False)
         self._take_nodes(address, {node.node: node.client_address for node in reply.nodes})
+        self._take_epoch(reply.epoch)
         self._take_leaders(reply.shards, asks=1)
         found = {topic.topic: tuple(topic.queue_shards) for topic in reply.topics}
         self.first_counts.update({topic.topic: topic.first_queue_count for topic in reply.topics})

@@ -7,6 +7,7 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq._transport import leaders, watch
+from tallymq.exceptions import Refused
 from tallymq.proto import messaging_pb2 as pb
 from tests.sdk.transport.test_leaders import NEVER_S, Member
 from tests.sdk.transport.test_routes import serving
@@ -17,6 +18,8 @@ class Pushing(Member):
     """A fake node that pushes the routes that a test puts into `pushes`."""
 
     heartbeat_ms = 3_600_000
+    epoch = 0
+    ordered_by_key = False
 
     def __init__(self, addresses):
         super().__init__(addresses)
@@ -26,6 +29,8 @@ class Pushing(Member):
     async def Route(self, request, context):
         reply = await super().Route(request, context)
         reply.heartbeat_ms = self.heartbeat_ms
+        reply.epoch = self.epoch
+        reply.topics[0].ordered_by_key = self.ordered_by_key
         return reply
 
     async def WatchRoutes(self, request, context):
@@ -96,3 +101,39 @@ async def test_a_silent_stream_is_replaced(nodes):
     async with AsyncTally(f"tally://{old.addresses['old']}") as tally:
         await tally.publish("t", b"")
         await until(lambda: old.watches + new.watches >= 2)
+
+
+async def test_a_topic_that_was_recreated_without_key_order_needs_no_key(nodes):
+    old, new = nodes
+    old.ordered_by_key = new.ordered_by_key = True
+    old.serves.set()
+    async with AsyncTally(f"tally://{new.addresses['new']}") as tally:
+        with pytest.raises(Refused, match="key"):
+            await tally.publish("t", b"")
+        old.ordered_by_key = new.ordered_by_key = False
+        (await tally._opened()).cluster.routes.asked_time -= leaders.SINGLE_FRESH_S
+        await asyncio.gather(tally.publish("t", b"", request_id="a"), tally.publish("t", b"", request_id="b"))
+
+
+async def test_the_lower_terms_of_a_restored_cluster_are_followed(nodes):
+    old, new = nodes
+    old.term = new.term = 9
+    async with AsyncTally(f"tally://{new.addresses['new']}") as tally:
+        publishing = await stalled_publish(tally)
+        new.elect()
+        new.epoch = 1
+        new.pushes.put_nowait(await new.Route(pb.RouteRequest(), None))
+        await publishing
+
+
+async def test_requests_that_fail_together_cause_one_scan_of_the_waiting_ones(nodes):
+    _, new = nodes
+    async with AsyncTally(f"tally://{new.addresses['new']}") as tally:
+        routes = (await tally._opened()).cluster.routes
+        await routes.refresh()
+        changes = []
+        routes.on_change = lambda: changes.append(dict(routes.leaders))
+        routes.forget_node(new.addresses["old"])
+        for _ in range(3):
+            routes.recover([new.addresses["old"]])
+        assert changes == [{0: new.addresses["old"]}]
