@@ -9,8 +9,10 @@ import pytest
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.service.core import revocation, route_feed
+from tallymq.service.core.access import Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.shares import turns
+from tallymq.service.fronts.grpc.calls import Calls
 from tallymq.service.server import node as node_module
 from tests.service.running import SECONDS, batch, bodies, error_info
 from tests.support.waiting import until
@@ -106,3 +108,25 @@ async def test_the_streams_of_a_caller_share_one_recheck(monkeypatch):
         assert {each.name for each in await asyncio.gather(*denials)} == {Error.UNAUTHENTICATED}
         assert checked == ["ann", "bob"]
         assert not stack.enter_context(rechecks.watch("ann")).done()
+
+
+async def test_one_denial_ends_the_streams_of_a_caller_on_all_hosts(instant, monkeypatch):
+    monkeypatch.setattr(revocation, "RECHECK_S", 0)
+    hosts = ["127.0.0.2", "127.0.0.3"]
+    checked = []
+    revoked = asyncio.Event()
+
+    async def identify(_calls, _context):
+        return Principal(source=hosts.pop())
+
+    async def check(caller):
+        checked.append(caller)
+        await revoked.wait()
+        raise Refused(Error.UNAUTHENTICATED)
+
+    monkeypatch.setattr(Calls, "_identify", identify)
+    instant.node.parts.core.route_access = revocation.SharedRechecks(check)
+    streams = [await watching(instant), await watching(instant)]
+    revoked.set()
+    assert [await reason_of_end(stream) for stream in streams] == [Error.UNAUTHENTICATED] * 2
+    assert len(checked) == 1
