@@ -148,7 +148,7 @@ def bench(
         results, of_nodes, is_left = _run_measurement(run, _split_load(offer, processes), repeats, queues, keep)
     finally:
         undo()
-    _print(run, {**_item(offer, processes, duration_ms, results), **of_nodes})
+    _print(run, {**_item(offer, processes, clients, duration_ms, results), **of_nodes})
     failed = sum(result.failures.total() for result in results)
     if failed or is_left:
         reported = [f"{failed} operations failed, the last: {results[-1].last_failure}"] if failed else []
@@ -245,7 +245,7 @@ def _run_item(number: int, result: Result) -> dict[str, object]:
     }
 
 
-def _item(offer: Offer, processes: int, duration_ms: int, results: Sequence[Result]) -> Item:
+def _item(offer: Offer, processes: int, clients: int | None, duration_ms: int, results: Sequence[Result]) -> Item:
     """Return the JSON item: the parameters, the medians and each run."""
     runs = [_run_item(number, result) for number, result in enumerate(results, 1)]
     rates = [result.operations_per_s for result in results]
@@ -257,7 +257,7 @@ def _item(offer: Offer, processes: int, duration_ms: int, results: Sequence[Resu
         "in_flight": offer.in_flight,
         "rate": offer.rate or None,
         "processes": processes,
-        "clients": offer.clients,
+        "clients": clients,
         "duration_ms": duration_ms,
         **{name: round(statistics.median(float(str(each[name])) for each in runs), 3) for name in FIGURES},
         "spread": round((max(rates) - min(rates)) / median, 3) if median else None,

@@ -55,6 +55,7 @@ def test_it_publishes_the_reported_count_and_keeps_the_topic_on_request(node: Ta
     assert sum(queue["record_bytes"] for queue in queues) >= 100 * stored
     assert 0 < found["p50_ms"] <= found["p99_ms"] <= found["max_ms"]
     assert (found["kind"], found["in_flight"], found["processes"], found["rate"]) == ("publish", 8, 2, None)
+    assert found["clients"] is None
     assert "is kept" in ran.err
     assert node("topic", "delete", found["topic"], "--yes").code == 0
 

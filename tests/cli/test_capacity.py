@@ -192,6 +192,7 @@ def test_a_busy_cluster_gives_its_cpu_cost_and_its_trends(tallymq, server):
     found = tallymq("-o", "json", "plan", "--rate", "100").data
     # The one replica takes 200 us as leader, and two followers would take half of that each.
     assert (found["source"], found["plan"]["cpu_us"]) == ("cluster", 400)
+    assert "taken to come from 50 clients" in tallymq("-o", "json", "plan", "--rate", "100", "--clients", "50").out
     (trend,) = found["trend"]
     assert trend == {
         "node": "n1",
@@ -252,6 +253,7 @@ def test_a_bench_of_many_clients_gives_the_cost_of_as_many(with_bench):
     result = BENCH | OF_NODES | {"clients": 128}
     assert with_bench(result, "--clients", "128").data["plan"]["cpu_us"] == OF_NODES["server_cpu_us"]
     assert with_bench(result).data["plan"]["cpu_us"] < OF_NODES["server_cpu_us"] / 10
+    assert with_bench(result | {"clients": None}).data["plan"]["cpu_us"] == OF_NODES["server_cpu_us"]
 
 
 def test_the_guide_shows_what_the_command_prints(bare):

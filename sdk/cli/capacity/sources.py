@@ -47,7 +47,7 @@ class _BenchResult(msgspec.Struct):
     body_bytes: Annotated[int, msgspec.Meta(gt=0, le=1 << 30)]
     operations_per_s: _Positive
     rate: float | None = None
-    clients: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)] = 1
+    clients: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)] | None = None
     replicas: Annotated[int, msgspec.Meta(ge=1, le=16)] | None = None
     server_cpu_us: _Positive | None = None
     busiest_node_cores: float | None = None
@@ -59,7 +59,7 @@ def from_bench(file: BinaryIO) -> Speed:
     is_consumed = result.kind == "end-to-end"
     kind = "publish" if is_consumed else result.kind
     workload = Workload(
-        result.operations_per_s, result.body_bytes, kind, int(is_consumed), result.replicas or 3, result.clients
+        result.operations_per_s, result.body_bytes, kind, int(is_consumed), result.replicas or 3, result.clients or 1
     )
     note = f"CPU costs are from a bench of {result.kind}, {size_text(result.body_bytes)} at {workload.rate:,.0f}/s."
     if result.server_cpu_us is not None:
@@ -115,4 +115,6 @@ def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int
     kind = "transactions" if 2 * prepared >= stored else "publish"
     workload = Workload(stored, size_bytes, kind, round(acknowledged / stored), replicas, clients)
     note = f"CPU costs are from the cluster's last five minutes: {kind}, {size_text(size_bytes)} at {stored:,.0f}/s."
+    if clients > 1:
+        note += f" That load is taken to come from {clients:,} clients too; if not, use --bench or --reference."
     return Speed(workload.slowdown(cores * 1e6 / stored), "cluster", note)
