@@ -11,10 +11,11 @@ The steps are ordered so that the storage opens after a crash at any point, and 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 
 from tallymq.raftlog.apply.replica import Overlay, Replica, ShardView
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, check_format
-from tallymq.raftlog.errors import DirectoryRefused
+from tallymq.raftlog.errors import BodyDamaged, BodyRemoved, DirectoryRefused
 from tallymq.raftlog.membership import Configuration, Place, encode_configuration, initial_configuration
 from tallymq.raftlog.node.opening import Opened
 from tallymq.raftlog.node.shard_builder import initial_places, wall_ms
@@ -23,16 +24,19 @@ from tallymq.raftlog.settings import METADATA_SHARD, HostSettings
 from tallymq.raftlog.storage import keys
 from tallymq.raftlog.storage.empty_ranges import EmptyRanges
 from tallymq.raftlog.storage.epoch_file import EPOCH_MAX, EpochRecord, write_epoch
+from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.storage.store import Pair, Store, despite_stalls
 from tallymq.raftlog.wal.payloads import Base
+from tallymq.raftlog.wal.sparse import SPARSE_START
 from tallymq.txn.epochs.begin import begin
 from tallymq.txn.epochs.nodes import Survivor
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import StoppedShard
 from tallymq.txn.metadata import layout
 from tallymq.txn.model.keys import SEARCHED
-from tallymq.txn.model.types import Delete, Effect, Put
+from tallymq.txn.model.types import Delete, Effect, Put, Reference
 from tallymq.txn.queries.epoch import epoch_state
+from tallymq.txn.queries.references import count_by_topic
 
 AHEAD_MS_MAX = 10 * 60_000
 """How far a given epoch may be ahead of this machine's clock. It becomes the shards' time."""
@@ -77,7 +81,9 @@ def begin_epoch(opened: Opened, settings: HostSettings, epoch: int, survivor: Su
     sync(log)
     for shard, base in bases.items():
         _move_to_base(store, shard, base, epoch)
-        drop_other_generations(store, replica_of(log, store, shard))
+        replica = replica_of(log, store, shard)
+        drop_other_generations(store, replica)
+        repairs.without_bodies += count_by_topic(replica.view, partial(_is_removed, opened, shard))
     checkpoint(log, store)
     log.high_mark.set_end_lost(is_lost=False)
     write_epoch(settings.data_directory, EpochRecord(epoch))
@@ -98,6 +104,18 @@ def _apply_log(opened: Opened, replica: Replica) -> None:
     for index in range(max(replica.applied_index, state.base_index) + 1, state.last_index + 1):
         replica.apply(index, 0, opened.log.read_entry(replica.shard, index))
         despite_stalls(opened.store, replica.flush_writes)
+
+
+def _is_removed(opened: Opened, shard: int, reference: Reference) -> bool:
+    """Return whether a sparse copy lacks a batch. A lagging replica can get such a copy as a repair from a peer."""
+    stored = opened.store.get(keys.location_key(shard, reference.index))
+    if stored is not None and decode_location(stored).start == SPARSE_START:
+        try:
+            opened.log.read_slice(shard, reference.index, reference.start, reference.length)
+        except (BodyDamaged, OSError) as error:
+            # Other damage must not stop a recovery. The scrub reports it.
+            return isinstance(error, BodyRemoved)
+    return False
 
 
 def _stopped(store: Store, replica: Replica, epoch: int) -> StoppedShard:

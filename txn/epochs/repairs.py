@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 
 LISTED_MAX = 1_000
@@ -13,12 +14,14 @@ class Repairs:
     """`in_doubt` counts half messages. `partly_lost` has the ids of committed transactions that lack messages.
 
     `emptied_topics` has the number of queues that each topic lacks, probably because its deletion was lost.
+    `without_bodies` has the number of messages of each topic whose bodies another replica had already reclaimed.
     """
 
     in_doubt: int = 0
     held_webhooks: int = 0
     adopted_topics: list[str] = field(default_factory=list)
     emptied_topics: dict[str, int] = field(default_factory=dict)
+    without_bodies: Counter[str] = field(default_factory=Counter)
     partly_lost: set[str] = field(default_factory=set)
 
     def note_partly_lost(self, instance: int, sequence: int) -> None:
@@ -33,6 +36,11 @@ class Repairs:
             f"Topic {name} may have been deleted in the lost history, and {count:,} of its queues will start empty. "
             "If it was, delete it again."
             for name, count in self.emptied_topics.items()
+        ]
+        lines += [
+            f"Topic {name} lacks the bodies of {count:,} messages that were deleted in the lost history. Reading them "
+            "fails with BODY_DAMAGED, and backups omit them: purge, delete or roll back these messages again."
+            for name, count in sorted(self.without_bodies.items())
         ]
         lines += [f"Transaction {each} committed, but has lost some messages." for each in sorted(self.partly_lost)]
         if len(self.partly_lost) == LISTED_MAX:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from itertools import chain
 from typing import Any
 
 from tallymq.txn.consumption.dead_letter import runs_of
@@ -10,8 +12,11 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import decode
 from tallymq.txn.model.state import BodyState, DeadState, DelayedState, HalfState, HeldState, QueueEntry
 from tallymq.txn.model.types import Reference, View
+from tallymq.txn.queries import lookup
 
 PAGE = 256
+_QUEUE_ID = slice(1, 1 + len(keys.queue_id_of(0, 0)))
+"""The queue's id in the key of every holder but a half batch."""
 
 Use = tuple[Reference, int]
 """A reference, and the bits of the batch's records that it may still deliver: none for a decided half batch."""
@@ -26,10 +31,32 @@ def reference_count(view: View, index: int) -> int:
 def reference_pages(view: View) -> Iterator[list[Use]]:
     """Yield all references of a shard in pages. The view must not change meanwhile, because references move."""
     for prefix, kind, use_of in _HOLDERS:
-        start = prefix
-        while page := view.range(start, keys.end_of(prefix), PAGE):
+        for page in _pages(view, prefix):
             yield [use_of(decode(value, kind)) for _, value in page]
-            start = page[-1][0] + b"\0"
+
+
+def count_by_topic(view: View, matches: Callable[[Reference], bool]) -> Counter[str]:
+    """Return each topic's number of deliverable messages in the batches that match."""
+    topics: dict[bytes, str] = {}
+    after = ("", 0)
+    while queues := lookup.queues(view, *after, PAGE):
+        topics |= {keys.queue_id_of(each.topic_id, each.queue): each.topic for each in queues}
+        after = queues[-1].topic, queues[-1].queue
+    found = Counter[str]()
+    for prefix, kind, use_of in _HOLDERS:
+        for key, value in chain.from_iterable(_pages(view, prefix)):
+            state = decode(value, kind)
+            reference, records = use_of(state)
+            if records and matches(reference):
+                found[state.topic if kind is HalfState else topics[key[_QUEUE_ID]]] += records.bit_count()
+    return found
+
+
+def _pages(view: View, prefix: bytes) -> Iterator[Sequence[tuple[bytes, bytes]]]:
+    start = prefix
+    while page := view.range(start, keys.end_of(prefix), PAGE):
+        yield page
+        start = page[-1][0] + b"\0"
 
 
 def _selected(state: QueueEntry | DelayedState | HeldState) -> Use:

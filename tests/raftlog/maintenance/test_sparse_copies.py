@@ -145,6 +145,7 @@ def test_an_erasure_keeps_all_that_may_be_delivered_and_counts_what_shares_a_bat
     (run,) = node.do(c.Lease("bank", "junk", SHARD, 1, 1, 1 << 20, 60_000, start_at_latest=False)).runs
     node.do(c.NegativeAcknowledge("bank", (c.LeasedRange("junk", SHARD, run.lease, 0, 1),), 0, "", dead_letter=True))
     trim_junk(node)
+    assert references.count_by_topic(node.replica.view, lambda _: True) == {"keyed": 2, "junk": 3}
     # The second erasure copies sparse copies.
     for _ in range(2):
         compaction = erase(node)

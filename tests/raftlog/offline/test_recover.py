@@ -12,7 +12,7 @@ from tallymq.raftlog.errors import BodyDamaged, DirectoryRefused, LogDamaged
 from tallymq.raftlog.node.opening import close, open_node
 from tallymq.raftlog.node.shard_builder import wall_ms
 from tallymq.raftlog.offline.epoch import begin_epoch, holds, new_epoch
-from tallymq.raftlog.offline.storage import checkpoint, replica_of, sync
+from tallymq.raftlog.offline.storage import checkpoint, replica_of, sync, write
 from tallymq.raftlog.offline.survivor import open_remains
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.storage.epoch_file import read_epoch
@@ -21,8 +21,10 @@ from tallymq.raftlog.transport.codec import encode_entry
 from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind
-from tallymq.txn.model.commands import CreateTopic, EnsureQueue, Publish, PutLayout
+from tallymq.raftlog.wal.sparse import SPARSE_START, make_sparse
+from tallymq.txn.model.commands import CreateTopic, EnsureQueue, Publish, PutLayout, TrimQueue
 from tallymq.txn.model.layout import Layout
+from tallymq.txn.queries import lookup
 from tallymq.txn.queries.epoch import epoch_of
 from tests.raftlog.node.traffic import (
     QUEUES,
@@ -246,6 +248,25 @@ async def test_a_directory_that_lost_applied_bodies_is_named_and_can_be_left_out
         recover(nodes[0], nodes[1])
     recover(nodes[0])
     await assert_serves(nodes[0], [3, 2, 0, 0])
+
+
+@pytest.mark.parametrize(("entries", "lacking"), [(3, 2), (4, 1)], ids=["trim lost", "trim in the log"])
+def test_messages_that_a_sparse_repair_lacks_are_reported(nodes, history, entries, lacking):
+    history[1][4] = encode_entry(wall_ms(), [(TrimQueue(TOPIC, 1, 1, 1, 1), ())])
+    fill(nodes[0], history, [1, entries, 1, 1], unapplied=entries - 3)
+    opened = open_node(nodes[0])
+    for run in lookup.browse(replica_of(opened.log, opened.store, 1).view, TOPIC, 1, 0, 3):
+        index = run.reference.index
+        kept = [(run.reference.start, run.reference.length)] if run.first_offset == 2 else []
+        sparse = make_sparse(0, opened.log.read_entry(1, index), kept)
+        copy = opened.log.append_body_copy(1, index, 1, SPARSE_START, sparse)
+        sync(opened.log)
+        write(opened.store, [copy.pair()])
+    checkpoint(opened.log, opened.store)
+    close(opened)
+    with open_remains(nodes[0]) as remains:
+        (line,) = remains.recover()[1].lines()
+    assert line.startswith(f"Topic {TOPIC} lacks the bodies of {lacking} messages")
 
 
 async def test_each_shard_comes_from_its_most_recent_replica(nodes, history):
