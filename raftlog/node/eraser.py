@@ -75,9 +75,9 @@ class Eraser:
         self._requested.set()
 
     def _received(self) -> object:
-        """Return a value that changes with every repair, snapshot and new replica."""
+        """Return a value that changes with every body from a peer, installed snapshot and new replica."""
         generations = {shard: each.generation for shard, each in self._replicas.items() if each.applied_index}
-        return self._snapshots.repaired_bodies, generations
+        return max(each.bodies_group_commit for each in self._snapshots.shards.values()), generations
 
     def _lagging(self) -> list[int]:
         """Return the shards whose local data may not know of all deletions."""

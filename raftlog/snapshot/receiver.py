@@ -73,7 +73,7 @@ class Receiver:
         self._waiting: deque[Chunk | Ending] = deque()
         self._unsynced: deque[UnsyncedBodies] = deque()
         # The last group commit with a body from any transfer, including an abandoned one.
-        self._bodies_group_commit = 0
+        self.bodies_group_commit = 0
         self._assembly = Assembly()
         self._ending: Ending | None = None
         self._digest = Digest()
@@ -111,7 +111,7 @@ class Receiver:
             self._drop_stage()
             self._send(Installed(offer.attempt, parts.replica.applied_index))
             return
-        if self._unsynced or parts.log.synced_group_commit < self._bodies_group_commit:
+        if self._unsynced or parts.log.synced_group_commit < self.bodies_group_commit:
             # The disk or store is stalled or slow. Accepting would resend and rewrite the same bodies on every offer.
             if parts.log.is_full:
                 self._send(Refused(offer.attempt))
@@ -293,9 +293,9 @@ class Receiver:
             elif chunk.damaged:
                 self._repair.note_omitted(chunk.index)
         # All earlier bodies are synced no later than this group commit.
-        self._bodies_group_commit = log.open_group_commit if copies else self._bodies_group_commit
+        self.bodies_group_commit = log.open_group_commit if copies else self.bodies_group_commit
         self._unsynced.append(
-            UnsyncedBodies(self._bodies_group_commit, message.number, tuple(copies), self._assembly.last_index)
+            UnsyncedBodies(self.bodies_group_commit, message.number, tuple(copies), self._assembly.last_index)
         )
 
     def _take_pairs(self, message: Chunk) -> bool:

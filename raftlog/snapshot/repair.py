@@ -71,6 +71,8 @@ class Repair:
         self._ticked_ms = 0
         self.repaired_count = 0
         self.unrepaired_count = 0
+        # The last group commit with a copy from a peer, including a copy that was dropped later.
+        self.bodies_group_commit = 0
 
     def damaged(self, reference: Reference) -> None:
         """Repair a batch that a reader found damaged."""
@@ -214,6 +216,7 @@ class Repair:
         start, data = body
         copy = self._parts.log.append_body_copy(self._parts.shard, found.index, found.entry_term, start, data)
         repairing.copies.append(copy)
+        self.bodies_group_commit = copy.group_commit
 
     def _fitting(self, repairing: _Repairing, found: BodyReply) -> tuple[int, bytes] | None:
         """Return the offset and bytes that replace the damaged ones, or None if the reply is wrong or too short."""

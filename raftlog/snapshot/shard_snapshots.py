@@ -91,6 +91,11 @@ class Snapshots:
         self.repair.unreadable(index)
 
     @property
+    def bodies_group_commit(self) -> int:
+        """The last group commit with a body from a peer, whether or not the state came to use that body."""
+        return max(self.receiver.bodies_group_commit, self.repair.bodies_group_commit)
+
+    @property
     def waits_for_sync(self) -> bool:
         """Whether `synced` may have something to do."""
         return self.receiver.is_busy or self._removal.is_in_progress or self.repair.next_deadline_ms < NEVER_MS
