@@ -50,6 +50,8 @@ class ErasureOperations(Caller):
         """Have every node remove the bodies of the messages deleted, purged or expired so far from its files.
 
         The call returns at once, and each node rewrites its whole log in the background. Backups are not changed.
+        Repeat the call with the id until it is done: if many expired messages must be trimmed first, a later call
+        starts the rewrite.
 
         Args:
             erasure_id: Continue this erasure instead: report its progress, and begin it on the nodes that were down or

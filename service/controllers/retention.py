@@ -16,6 +16,7 @@ from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
+from tallymq.service.core.watching import poll_until
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.outcomes import QueueTrimmed
@@ -46,6 +47,8 @@ class ShardRetention:
         self._batches_max = min(batches_max, APPLY_COST_MAX)
         self.alarm = Alarm(lambda: shard.clock_ms, self._scan, log.bind(work="retention", shard=shard.number))
         self.trimmed_batches = 0
+        # When the last scan began that trimmed every queue.
+        self._whole_scan_s = 0.0
         # The current scan's position, duration and held messages so far, and the last scan's held messages.
         self._after = _FIRST
         self._took_s = 0.0
@@ -60,15 +63,25 @@ class ShardRetention:
         """Expired messages that a group has not finished, as of the last scan; None if this node has not scanned."""
         return self._held if self._shard.is_leader else None
 
+    async def scan_after(self, time_s: float, wait_s: float) -> bool:
+        """Have all queues trimmed after a monotonic time. Return whether that is done within `wait_s`."""
+        if self._whole_scan_s <= time_s:
+            self.alarm.ring()
+        return await poll_until(lambda: self._whole_scan_s > time_s, wait_s)
+
     async def _scan(self) -> None:
         """Scan all queues. After an error the next scan resumes after the failed queue, so that none is starved."""
         slices = TimeSlices(SLICE_S)
+        began_s = time.monotonic()
+        is_whole = self._after == _FIRST
         while self._shard.is_leader and (page := self._timed(lambda view: lookup.queues(view, *self._after, PAGE))):
             for info in page:
                 self._after = info.topic, info.queue
                 if self._is_due(info):
                     self._held_so_far += await self._trim(info)
                 await slices.pause()
+        if is_whole and self._shard.is_leader:
+            self._whole_scan_s = began_s
         self._oldest_ms, self._oldest_ms_so_far = self._oldest_ms_so_far, {}
         self._held = self._held_so_far if self._shard.is_leader else None
         pause_ms = min(int(PAUSE_FACTOR * self._took_s * 1_000), PAUSE_MS_MAX)

@@ -170,7 +170,7 @@ class Parts:
     def _build_admin(self, settings: ServerSettings, reloader: Reloader, authority: Authority | None) -> Administration:
         cluster, data, monitors, dispatcher = self.cluster, self.data, self.monitors, self.broker.dispatcher
         dispatcher.add(ConnectionAdmin(cluster, self.core.clients, RemoteClients(self.rpc, self.gateways.links)))
-        dispatcher.add(ErasureAdmin(cluster, self.core.forwarding.at))
+        dispatcher.add(ErasureAdmin(cluster, self.core.forwarding.at, self.shards.retention))
         dispatcher.add(MonitoringAdmin(cluster.node, settings.data, monitors.monitor.samples, monitors.monitor.flows))
         sources = ReportSources(
             self.gateways.statuses, lambda: data.admission.policy.stage.value, monitors.warnings, reloader.expiry_ms

@@ -132,8 +132,10 @@ async def test_a_failing_queue_blocks_no_other(tmp_path: Path) -> None:
             await retention._scan()
         await retention._scan()
         assert kept() == [True, False]
+        assert not await retention.scan_after(0, 0), "an erasure must not rely on a scan that skipped a queue"
         await retention._scan()
         assert kept() == [False, False]
+        assert await retention.scan_after(0, 0)
 
 
 @pytest.mark.parametrize(("look_s", "wait_s", "pause_ms"), [(0.5, 0, 10_000), (0, 500, 1_000), (500, 0, 60_000)])

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any
-
-from msgspec.structs import replace
+from typing import Any, Protocol
 
 from tallymq.proto.broker_logic.validation import check_text
 from tallymq.raftlog.maintenance.erasure import ErasureStatus
@@ -24,10 +23,7 @@ from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import require_support, require_version
-from tallymq.txn.model.answers import QueueInfo
-from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.outcomes import QueueTrimmed
 from tallymq.txn.model.types import MACHINE_VERSION_15
 from tallymq.txn.mqtt import retained
 from tallymq.txn.queries import lookup
@@ -36,11 +32,18 @@ ID_BYTES_MAX = 64
 IDS_MAX = 64
 """The erasures that a node remembers. Its latest run covers them all."""
 PAGE = 200
-TRIM_BATCHES_MAX = 1_000
+TRIM_WAIT_S = 1.0
 ANSWER_S_MAX = 3.0
 
 CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
 """Returns the operations of a node, with a timeout (`Router.at`)."""
+
+
+class Retention(Protocol):
+    """The retention controller of one shard."""
+
+    async def scan_after(self, time_s: float, wait_s: float) -> bool:
+        """Have all queues trimmed after a monotonic time. Return whether that is done within `wait_s`."""
 
 
 @dataclass(frozen=True)
@@ -54,9 +57,12 @@ class Erasure:
 class ErasureAdmin:
     """The use case, and the calls between nodes that it makes."""
 
-    def __init__(self, cluster: Cluster, calls_at: CallsAt) -> None:
+    def __init__(self, cluster: Cluster, calls_at: CallsAt, retention: Mapping[int, Retention]) -> None:
         self._cluster = cluster
         self._calls_at = calls_at
+        self._retention = retention
+        # When each erasure first asked this node for a read index.
+        self._asked_s: dict[str, float] = {}
         self._ids = deque[str](maxlen=IDS_MAX)
 
     async def erase_deleted(self, principal: Principal, erasure_id: str = "") -> Erasure:
@@ -69,44 +75,31 @@ class ErasureAdmin:
         found = await self._ask_nodes(erasure_id, [])
         if None in found.values():
             await self._require_no_deletion()
-            indexes = [await self._ask_leader(shard) for shard in self._cluster.shards.values()]
+            shards = self._cluster.shards.values()
+            answers = await asyncio.gather(*[self._ask_leader(shard, erasure_id) for shard in shards])
+            indexes = [index for index in answers if index is not None]
+            if None in answers:
+                trimming = ErasureStatus(waits_for="retention to trim the expired messages")
+                return Erasure(erasure_id, {node: status or trimming for node, status in found.items()})
             if (change := current.get()) is not None:
                 await change.before_local()
             found = await self._ask_nodes(erasure_id, indexes)
         return Erasure(erasure_id, {node: status or ErasureStatus() for node, status in found.items()})
 
-    async def read_index(self, shard: int) -> int:
-        """On a leader: return an index that includes every acknowledged deletion, and the version for erasures."""
+    async def read_index(self, shard: int, erasure_id: str) -> int | None:
+        """On a leader: return an index that includes every acknowledged deletion, and the version for erasures.
+
+        Return None while retention is still trimming what had expired when this erasure first asked.
+        """
         led = self._cluster.shards.get(shard)
         if led is None:
             raise Refused(Error.METADATA_BEHIND, f"shard {shard}")
         await require_version(self._cluster, led, MACHINE_VERSION_15)
         await self._cluster.catch_up(led)
-        await self._trim_expired(led)
-        return led.applied_index
-
-    async def _trim_expired(self, shard: Shard) -> None:
-        """Trim what has expired by now, because the next retention scan may come after the erasure's marks."""
-        now_ms = shard.clock.recorded_ms
-        after = ("", 0)
-        while queues := lookup.queues(shard.view, *after, PAGE):
-            for queue in queues:
-                await self._trim(shard, queue, now_ms)
-                await self._cluster.query_slice.pause()
-            after = queues[-1].topic, queues[-1].queue
-
-    async def _trim(self, shard: Shard, queue: QueueInfo, now_ms: int) -> None:
-        end_offset = queue.next_offset
-        while not queue.dropping and queue.first_offset < end_offset:
-            until = lookup.trim_until(shard.view, queue.topic, queue.queue, now_ms, TRIM_BATCHES_MAX)
-            if until <= queue.first_offset or lookup.is_held(shard.view, queue.topic, queue.queue):
-                return
-            command = TrimQueue(queue.topic, queue.topic_id, queue.queue, until, TRIM_BATCHES_MAX)
-            result = await self._cluster.require(shard, command)
-            # The retention scan may have trimmed these batches first, so only the state tells whether more remain.
-            if not isinstance(result, QueueTrimmed) or result.first_offset <= queue.first_offset:
-                return
-            queue = replace(queue, first_offset=result.first_offset)
+        asked_s = self._asked_s.setdefault(erasure_id, time.monotonic())
+        if len(self._asked_s) > IDS_MAX:
+            del self._asked_s[next(iter(self._asked_s))]
+        return led.applied_index if await self._retention[shard].scan_after(asked_s, TRIM_WAIT_S) else None
 
     async def erase_locally(self, erasure_id: str, indexes: list[int]) -> ErasureStatus | None:
         """Return this node's progress, or None for an unknown id. Given each shard's read index, begin it instead."""
@@ -130,10 +123,11 @@ class ErasureAdmin:
         if retained.deleted_topic(reading(view)):
             raise Refused(Error.METADATA_BEHIND, "the retained messages of a topic are still being deleted")
 
-    async def _ask_leader(self, shard: Shard) -> int:
+    async def _ask_leader(self, shard: Shard, erasure_id: str) -> int | None:
         if not shard.leader:
             raise self._cluster.not_leader(shard)
-        index: int = await self._calls_at(shard.leader, ANSWER_S_MAX)(ErasureAdmin.read_index, shard.number)
+        call = self._calls_at(shard.leader, ANSWER_S_MAX)
+        index: int | None = await call(ErasureAdmin.read_index, shard.number, erasure_id)
         return index
 
     async def _ask_nodes(self, erasure_id: str, indexes: list[int]) -> dict[str, ErasureStatus | None]:
