@@ -22,6 +22,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
+from tallymq.service.core.replica_queries import group_pages_of, has_group_remnants
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_15
@@ -112,7 +113,7 @@ class ErasureAdmin:
         return eraser.progress()
 
     async def _require_no_deletion(self) -> None:
-        """Raise Refused while a deleted topic still has messages, which an erasure would keep."""
+        """Raise Refused while a deleted topic or group still has messages, which an erasure would keep."""
         view = self._cluster.metadata.view
         after = ""
         while topics := lookup.topics(view, after, PAGE):
@@ -122,6 +123,11 @@ class ErasureAdmin:
             await self._cluster.query_slice.pause()
         if retained.deleted_topic(reading(view)):
             raise Refused(Error.METADATA_BEHIND, "the retained messages of a topic are still being deleted")
+        shards = list(self._cluster.shards.values())
+        async for groups in group_pages_of(self._cluster, self._cluster.metadata):
+            for group in groups:
+                if group.deletion and any((await self._cluster.query_all(has_group_remnants, shards, group)).values()):
+                    raise Refused(Error.METADATA_BEHIND, f"group {group.name} is still being deleted")
 
     async def _ask_leader(self, shard: Shard, erasure_id: str) -> int | None:
         if not shard.leader:
