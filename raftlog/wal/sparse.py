@@ -53,10 +53,16 @@ def read_span(stored_start: int, read: Read, span: Span) -> bytes:
     start, length = span
     if stored_start != SPARSE_START:
         return read(start - stored_start, length)
-    for present, offset in _table(read):
-        if present == span:
-            return read(offset, length)
-    raise BodyRemoved("the batch was deleted, and its space was reclaimed")
+    table = _read_table(read)
+    row = _PAIR.pack(start, length)
+    position = table.find(row)
+    # A match may straddle two rows.
+    while position > 0 and position % _PAIR.size:
+        position = table.find(row, position + 1)
+    if position < 0:
+        raise BodyRemoved("the batch was deleted, and its space was reclaimed")
+    earlier_lengths = struct.unpack_from(f"<{position // _NUMBER.size}I", table)[1::2]
+    return read(_PAIR.size + len(table) + sum(earlier_lengths), length)
 
 
 def reader_of(stored: bytes) -> Read:
@@ -70,12 +76,17 @@ def reader_of(stored: bytes) -> Read:
     return read
 
 
-def _table(read: Read) -> Iterator[tuple[Span, int]]:
-    """Yield each batch of a sparse copy with its offset in the copy."""
+def _read_table(read: Read) -> bytes:
     count, checksum = _PAIR.unpack(read(0, _PAIR.size))
     table = read(_PAIR.size, count * _PAIR.size)
     if checksum != _checksum(count, table):
         raise BodyDamaged("the table of a sparse copy is damaged")
+    return table
+
+
+def _table(read: Read) -> Iterator[tuple[Span, int]]:
+    """Yield each batch of a sparse copy with its offset in the copy."""
+    table = _read_table(read)
     offset = _PAIR.size + len(table)
     for start, length in _PAIR.iter_unpack(table):
         yield (start, length), offset

@@ -270,3 +270,11 @@ def test_an_erasure_leaves_a_full_disk_the_space_that_its_newest_segment_has_res
     node.disk.capacity += 1 << 30
     assert not run_passes(node, compaction).unerased_bytes
     assert node.bodies() == orders
+
+
+def test_a_length_and_the_next_start_are_not_taken_for_a_batch():
+    spans = [(0, 3), (5, 1), (3, 5)]
+    read = reader_of(make_sparse(0, b"0123456789", spans))
+    assert [read_span(SPARSE_START, read, span) for span in spans] == [b"012", b"5", b"34567"]
+    with pytest.raises(BodyRemoved):
+        read_span(SPARSE_START, read, (1, 3))
