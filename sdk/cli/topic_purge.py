@@ -36,7 +36,8 @@ def purge(run: Run, name: str, before: int | None, delayed: bool, since: int | N
     """Remove the messages of the topic NAME for ever, even those that its groups have not finished.
 
     It shows what each group would lose, and asks first. Messages that arrive meanwhile stay. So do the topic, its
-    groups and grants, its transactions in doubt and its dead letters.
+    groups and grants, its transactions in doubt and its dead letters. A purge is not mirrored: purge a mirrored topic
+    at each site.
 
     TIME is `2h ago`, `2031-05-06 07:08` (local time), `2031-05-06T07:08:09Z`, or Unix seconds or milliseconds.
     """
