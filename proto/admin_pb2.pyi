@@ -1360,18 +1360,20 @@ class EraseDeletedReply(_message.Message):
     def __init__(self, erasure_id: _Optional[str] = ..., done: bool = ..., nodes: _Optional[_Iterable[_Union[NodeErasure, _Mapping]]] = ...) -> None: ...
 
 class NodeErasure(_message.Message):
-    __slots__ = ("node", "done", "remaining_bytes", "waits_for", "unerased_messages")
+    __slots__ = ("node", "done", "remaining_bytes", "waits_for", "unerased_messages", "unerased_topics")
     NODE_FIELD_NUMBER: _ClassVar[int]
     DONE_FIELD_NUMBER: _ClassVar[int]
     REMAINING_BYTES_FIELD_NUMBER: _ClassVar[int]
     WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     UNERASED_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    UNERASED_TOPICS_FIELD_NUMBER: _ClassVar[int]
     node: str
     done: bool
     remaining_bytes: int
     waits_for: str
     unerased_messages: int
-    def __init__(self, node: _Optional[str] = ..., done: bool = ..., remaining_bytes: _Optional[int] = ..., waits_for: _Optional[str] = ..., unerased_messages: _Optional[int] = ...) -> None: ...
+    unerased_topics: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, node: _Optional[str] = ..., done: bool = ..., remaining_bytes: _Optional[int] = ..., waits_for: _Optional[str] = ..., unerased_messages: _Optional[int] = ..., unerased_topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ListAuditRecordsRequest(_message.Message):
     __slots__ = ("since_time_ms", "user", "action", "resource", "tenant", "denied", "after", "limit")

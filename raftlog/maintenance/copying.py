@@ -48,8 +48,8 @@ class Copier:
         self.copied_bytes = 0
         self.copied_into = Counter[int]()
         """The bytes of the copies in each segment, with their headers."""
-        self.unerased_records = 0
-        """Dead records that an erasure had to copy, because their batches have live records."""
+        self.unerased_records = Counter[str]()
+        """Dead records that an erasure had to copy, because their batches have live records, by topic."""
         self.damaged_segments = Counter[int]()
         """The damaged live bodies that the last pass found in each segment."""
         # Locations of unreadable bodies, by shard and index. A repair changes the location.
@@ -106,7 +106,7 @@ class Copier:
                 self.on_damaged(shard, index)
             return False
         if location.segment < erase_before and live is not None:
-            self.unerased_records += live.dead_records
+            self.unerased_records.update(live.dead_records)
         start = location.start if live is None else SPARSE_START
         self._batch.append((self._log.append_body_copy(shard, index, location.term, start, body), location))
         self._batch_bytes += len(body)

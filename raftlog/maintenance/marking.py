@@ -45,12 +45,14 @@ class LiveBatches:
     references: int = 0
     _whole: array[int] = field(default_factory=lambda: array("Q"))
     _dead_bits: dict[int, int] = field(default_factory=dict)
+    _topics: dict[int, str] = field(default_factory=dict)
 
-    def add(self, reference: Reference, records: int) -> None:
+    def add(self, reference: Reference, records: int, topic: str) -> None:
         """Mark a batch as live, because of the records with these bits."""
         span = reference.start * _SPAN_BASE + reference.length
         if dead := bits.full(reference.count) & ~records:
             self._dead_bits[span] = self._dead_bits.get(span, dead) & dead
+            self._topics[span] = topic
         else:
             self._whole.append(span)
 
@@ -60,9 +62,13 @@ class LiveBatches:
         return [divmod(span, _SPAN_BASE) for span in sorted({*self._whole, *self._dead_bits})]
 
     @property
-    def dead_records(self) -> int:
-        """The number of dead records in the live batches."""
-        return sum([self._dead_bits[span].bit_count() for span in self._dead_bits.keys() - self._whole])
+    def dead_records(self) -> Counter[str]:
+        """The number of dead records in the live batches, for each topic that has any."""
+        dead = Counter[str]()
+        for span in self._dead_bits.keys() - self._whole:
+            if self._dead_bits[span]:
+                dead[self._topics[span]] += self._dead_bits[span].bit_count()
+        return dead
 
 
 @dataclass(slots=True)
@@ -117,11 +123,11 @@ class Marker:
         with closing(self._store.snapshot(state_range_end(shard, generation), TOMBSTONES_MAX)) as reader:
             view = SnapshotView(reader, shard, generation)
             for page in reference_pages(view):
-                for reference, records in page:
+                for reference, records, topic in page:
                     if (location := locations.get(reference.index)) and location.segment in live_bytes:
                         entries[reference.index].references += 1
                         if records or self._keeps_decided:
-                            entries[reference.index].add(reference, records or bits.full(reference.count))
+                            entries[reference.index].add(reference, records or bits.full(reference.count), topic)
                 yield True
             work = 0
             for index, entry in entries.items():

@@ -194,7 +194,7 @@ class Reclaiming:
             return
         self._is_erasure_due = False
         self._marking.reset()
-        self.copier.unerased_records = 0
+        self.copier.unerased_records.clear()
         self.erase_before = self._log.roll()
         while self.erase_before not in self._log.segments and not self._log.is_full:
             self._log.seal()

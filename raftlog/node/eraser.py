@@ -121,7 +121,7 @@ class Eraser:
             await self._wait("a backup or snapshot that reads the old files")
         if not self._requested.is_set():
             LOG.info("deleted messages are erased")
-            self._status = ErasureStatus(done=True, unerased_messages=compaction.copier.unerased_records)
+            self._status = ErasureStatus.finished(compaction.copier.unerased_records)
 
     async def _compact_store(self) -> bool:
         """Drop the deleted MQTT values of every state generation. Return False if the disk is too full."""

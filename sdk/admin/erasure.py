@@ -18,6 +18,7 @@ class NodeErasure:
         waits_for: What holds it up, if anything does.
         unerased_messages: Once it is done: the deleted messages that remain, because they were published in one batch
             with messages that are still stored.
+        unerased_topics: All topics of those messages. Empty if the node cannot name them all, as with over 100.
     """
 
     node: str
@@ -25,6 +26,7 @@ class NodeErasure:
     remaining_bytes: int
     waits_for: str | None
     unerased_messages: int
+    unerased_topics: tuple[str, ...]
 
 
 @result

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from tallymq._base.formats import plain_text, size_text
-from tallymq.admin import ClusterHealth, ClusterStatus, Erasure, ShardStatus
+from tallymq.admin import ClusterHealth, ClusterStatus, Erasure, NodeErasure, ShardStatus
 from tallymq.cli.command import Group, Run, confirm, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.printer import Column, Item, item_of, renamed
@@ -110,7 +110,7 @@ ERASURE_POLL_S = 1.0
 def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
     """Remove deleted, purged and expired messages from the files of every node, and wait until that is done.
 
-    Exits with 1 if some remain, because they share a batch with stored messages.
+    Exits with 1 if some remain, because they share a batch with stored messages, and names their topics.
     """
     confirm("Erase all deleted messages? Every node will rewrite its log.", yes=yes or bool(resume))
     erasure = run.writer.erase_deleted(resume)
@@ -122,15 +122,22 @@ def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
             said = progress
         time.sleep(ERASURE_POLL_S)
         erasure = run.writer.erase_deleted(erasure.erasure_id)
-    outcome = "The deleted messages are erased from the files of every node."
-    if unerased := [f"{node.unerased_messages:,} on {node.node}" for node in erasure.nodes if node.unerased_messages]:
-        outcome = (
-            f"Some deleted messages remain ({', '.join(unerased)}), because they were published in one batch with "
-            "messages that are still stored. All others are erased."
-        )
-    run.printer.entry(item_of(erasure), outcome)
-    if unerased:
+    incomplete = [node for node in erasure.nodes if node.unerased_messages]
+    run.printer.entry(item_of(erasure), _erasure_outcome(incomplete))
+    run.printer.say("Dead letters, delayed messages and transactions in doubt that a purge has left are still stored.")
+    if incomplete:
         ctx.exit(Exit.FAILURE)
+
+
+def _erasure_outcome(incomplete: list[NodeErasure]) -> str:
+    if not incomplete:
+        return "The deleted messages are erased from the files of every node."
+    counts = ", ".join(f"{node.unerased_messages:,} on {node.node}" for node in incomplete)
+    remainder = f"deleted or rolled-back messages remain ({counts}), because they share a batch with stored messages."
+    if not all(node.unerased_topics for node in incomplete):
+        return f"Some {remainder} They may belong to any topic."
+    topics = ", ".join(sorted({topic for node in incomplete for topic in node.unerased_topics}))
+    return f"The deleted messages are erased in every topic except {topics}. There, some {remainder}"
 
 
 def _erasure_progress(erasure: Erasure) -> str:

@@ -43,7 +43,7 @@ def leftovers(shards: Sequence[Handle]) -> Iterator[str]:
 
 
 def _removed_too_soon(shard: Handle) -> Iterator[str]:
-    for reference in (reference for page in reference_pages(shard.view) for reference, records in page if records):
+    for reference in (reference for page in reference_pages(shard.view) for reference, records, _ in page if records):
         try:
             shard._read(reference)
         except BodyRemoved:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
 from tallymq.txn.consumption.dead_letter import runs_of
@@ -10,8 +10,11 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import decode
 from tallymq.txn.model.state import BodyState, DeadState, DelayedState, HalfState, HeldState, QueueEntry
 from tallymq.txn.model.types import Reference, View
+from tallymq.txn.queries import lookup
 
 PAGE = 256
+_QUEUE_ID = slice(1, 1 + len(keys.queue_id_of(0, 0)))
+"""Where the key of every holder but a half batch has its queue."""
 
 Use = tuple[Reference, int]
 """A reference, and the bits of the batch's records that it may still deliver: none for a decided half batch."""
@@ -23,13 +26,33 @@ def reference_count(view: View, index: int) -> int:
     return 0 if value is None else decode(value, BodyState).count
 
 
-def reference_pages(view: View) -> Iterator[list[Use]]:
-    """Yield all references of a shard in pages. The view must not change meanwhile, because references move."""
+def reference_pages(view: View) -> Iterator[list[tuple[Reference, int, str]]]:
+    """Yield each `Use` of a shard with its topic, or "" if that is unknown, in pages.
+
+    The view must not change meanwhile, because references move.
+    """
+    topics = yield from _topics_by_queue_id(view)
     for prefix, kind, use_of in _HOLDERS:
         start = prefix
         while page := view.range(start, keys.end_of(prefix), PAGE):
-            yield [use_of(decode(value, kind)) for _, value in page]
+            states = [(key, decode(value, kind)) for key, value in page]
+            yield [
+                (*use_of(state), state.topic if kind is HalfState else topics.get(key[_QUEUE_ID], ""))
+                for key, state in states
+            ]
             start = page[-1][0] + b"\0"
+
+
+def _topics_by_queue_id(view: View) -> Generator[list[Any], None, dict[bytes, str]]:
+    """Return the topics of a shard's queues. Yield empty pages meanwhile, so that the caller can pause."""
+    topics: dict[bytes, str] = {}
+    after = ("", 0)
+    while queues := lookup.queues(view, *after, PAGE):
+        if topics:
+            yield []
+        topics |= {keys.queue_id_of(each.topic_id, each.queue): each.topic for each in queues}
+        after = queues[-1].topic, queues[-1].queue
+    return topics
 
 
 def _selected(state: QueueEntry | DelayedState | HeldState) -> Use:

@@ -7792,8 +7792,10 @@ type NodeErasure struct {
 	// Once it is done: the deleted messages that remain, because they were published in one batch with messages that are
 	// still stored. [messages, 0 to 2^63 - 1]
 	UnerasedMessages uint64 `protobuf:"varint,5,opt,name=unerased_messages,json=unerasedMessages,proto3" json:"unerased_messages,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// All topics of those messages; empty if the node cannot name them all. [0 to 100 elements; name, 1 to 255 bytes]
+	UnerasedTopics []string `protobuf:"bytes,6,rep,name=unerased_topics,json=unerasedTopics,proto3" json:"unerased_topics,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NodeErasure) Reset() {
@@ -7859,6 +7861,13 @@ func (x *NodeErasure) GetUnerasedMessages() uint64 {
 		return x.UnerasedMessages
 	}
 	return 0
+}
+
+func (x *NodeErasure) GetUnerasedTopics() []string {
+	if x != nil {
+		return x.UnerasedTopics
+	}
+	return nil
 }
 
 // Lists the audit log, newest first. A tenant's administrator gets only the records of that tenant. In a filter,
@@ -18722,13 +18731,14 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\n" +
 	"erasure_id\x18\x01 \x01(\tR\terasureId\x12\x12\n" +
 	"\x04done\x18\x02 \x01(\bR\x04done\x12-\n" +
-	"\x05nodes\x18\x03 \x03(\v2\x17.tallymq.v1.NodeErasureR\x05nodes\"\xa8\x01\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x17.tallymq.v1.NodeErasureR\x05nodes\"\xd1\x01\n" +
 	"\vNodeErasure\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04done\x18\x02 \x01(\bR\x04done\x12'\n" +
 	"\x0fremaining_bytes\x18\x03 \x01(\x04R\x0eremainingBytes\x12\x1b\n" +
 	"\twaits_for\x18\x04 \x01(\tR\bwaitsFor\x12+\n" +
-	"\x11unerased_messages\x18\x05 \x01(\x04R\x10unerasedMessages\"\xf1\x01\n" +
+	"\x11unerased_messages\x18\x05 \x01(\x04R\x10unerasedMessages\x12'\n" +
+	"\x0funerased_topics\x18\x06 \x03(\tR\x0eunerasedTopics\"\xf1\x01\n" +
 	"\x17ListAuditRecordsRequest\x12\"\n" +
 	"\rsince_time_ms\x18\x01 \x01(\x03R\vsinceTimeMs\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +

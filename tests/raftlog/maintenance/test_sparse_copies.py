@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from tallymq.raftlog.errors import BodyDamaged, BodyRemoved
 from tallymq.raftlog.maintenance import mark_schedule, marking
+from tallymq.raftlog.maintenance.erasure import TOPICS_MAX, ErasureStatus
 from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.snapshot.export import ShardExport
 from tallymq.raftlog.storage.keys import location_key
@@ -149,11 +150,31 @@ def test_an_erasure_keeps_all_that_may_be_delivered_and_counts_what_shares_a_bat
     for _ in range(2):
         compaction = erase(node)
         assert not compaction.unerased_bytes
-        assert compaction.copier.unerased_records == 2
+        assert compaction.copier.unerased_records == {"junk": 2}
         assert not on_disk(node, b"<rolled back>")
         uses = [use for page in references.reference_pages(node.replica.view) for use in page]
-        kept = {node.read(reference) for reference, records in uses if records}
+        kept = {node.read(reference) for reference, records, _ in uses if records}
+        assert {topic for _, _, topic in uses} == {"junk", "keyed"}
         assert kept == {b"<in doubt>", b"<held>", b"<partly rolled back>", b"<delayed>", b"<dead letter>"}
+
+
+def test_an_erasure_names_only_the_topic_of_the_partly_dead_batch_of_an_entry(pair, monkeypatch):
+    monkeypatch.setattr(references, "PAGE", 1)
+    node = pair.a
+    flood(node, 0)
+    own = identity(node)
+    node.do(c.Prepare(own, "producers", "", (batch_of(b"orders", 2), junk_batch(JUNK, 2)), 60_000), b"orders", JUNK)
+    one_rolled_back = c.Decision(node.applied, 0, 7, own.sequence, 0b01, 0b10)
+    one_in_doubt = c.Decision(node.applied, 1, 7, own.sequence, 0b01, 0)
+    node.do(c.Decide("producers", "", "call", (one_rolled_back, one_in_doubt)))
+    assert dict(erase(node).copier.unerased_records) == {TOPIC: 1}
+    trim_junk(node)
+    assert dict(erase(node).copier.unerased_records) == {TOPIC: 1, "junk": 1}
+
+
+@pytest.mark.parametrize("topics", [["known", ""], [f"t{number}" for number in range(TOPICS_MAX + 1)]])
+def test_an_erasure_names_no_topic_unless_it_can_name_all(topics):
+    assert ErasureStatus.finished(dict.fromkeys(topics, 1)) == ErasureStatus(done=True, unerased_messages=len(topics))
 
 
 def test_an_entry_with_a_reference_that_the_scan_misses_stays_whole_and_unerased(pair, monkeypatch):
