@@ -36,6 +36,7 @@ _UNITS_BYTES = dict.fromkeys(("b", "byte", "bytes"), 1) | {
 _WHOLE_NUMBER = re.compile(r"\+?(\d{1,100}|\d{1,3}(?:[,_\s]\d{3}){1,5})(?:\.0)?")
 _QUANTITY = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]+)\s*")
 _AMBIGUOUS_POINT = re.compile(r"(?<![\d.])[1-9]\d{0,2}\.\d{3}(?!\d)")
+_CAPITAL_M = re.compile(r"[\d\s]M(?![A-Za-z])")
 _UNIX_SECONDS = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)")
 _UNIX_MS = re.compile(r"@?([0-9]{13})")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
@@ -56,6 +57,11 @@ def reject_ambiguous_point(text: str) -> None:
     """Raise ParseError for a number such as 1.500, which means 1500 in many languages."""
     if number := _AMBIGUOUS_POINT.search(text):
         raise ParseError(f"the point in {number[0]} could be a decimal point or a thousands separator")
+
+
+def may_mean_months(text: str) -> bool:
+    """Return whether a text has a quantity such as 1M, which this module reads as minutes."""
+    return bool(_CAPITAL_M.search(text))
 
 
 def duration(text: str) -> int:
@@ -102,6 +108,13 @@ def moment(text: str) -> int:
     if found is None:
         raise ParseError(f"{text!r} is not a time. {TIME_HINT}")
     return max(round(found), 1)
+
+
+def purge_moment(text: str) -> int:
+    """Like `moment`, but reject `6M ago`: read as minutes, it would purge months of messages that should stay."""
+    if may_mean_months(text):
+        raise ParseError(f"{text!r} could mean minutes or months; write minutes as 6m, and months in days, as 180d.")
+    return moment(text)
 
 
 def identity(text: str) -> bytes:

@@ -12,8 +12,9 @@ from tallymq._base.records import check_name
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, operation
 from tallymq.admin._reading import result
-from tallymq.exceptions import TallyError
+from tallymq.exceptions import ConfigurationError, TallyError
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import parsing
 from tallymq.types import Time
 
 
@@ -82,6 +83,7 @@ class PurgeOperations(Caller):
             How many messages were removed, what each group lost, and what stays.
 
         Raises:
+            ConfigurationError: A time is invalid, or ambiguous like `6M ago`.
             UnknownTopic: There is no such topic.
             OutOfRange: A time is in the future, or `since` is given without `delayed`.
 
@@ -95,8 +97,8 @@ class PurgeOperations(Caller):
         self, name: str, before: Time | None, since: Time | None, timeout_s: float | None, *, delayed: bool
     ) -> PurgePlan:
         check_name(name, "Topic")
-        before_ms = 0 if before is None else times.time_ms("before", before)
-        since_ms = 0 if since is None else times.time_ms("since", since)
+        before_ms = _time_ms("before", before)
+        since_ms = _time_ms("since", since)
         topic = (await self._call(pb.GetTopicRequest(name=name), pb.GetTopicReply, timeout_s)).topic
         replies: list[pb.PurgeTopicReply] = []
         requests = []
@@ -142,6 +144,15 @@ class PurgeOperations(Caller):
             if not reply.next:
                 return
             request.after = reply.next
+
+
+def _time_ms(name: str, value: Time | None) -> int:
+    if not isinstance(value, str):
+        return 0 if value is None else times.time_ms(name, value)
+    try:
+        return parsing.purge_moment(value)
+    except parsing.ParseError as error:
+        raise ConfigurationError(f"{name}: {error}") from None
 
 
 def _preview(topic: pb.Topic, replies: list[pb.PurgeTopicReply], *, delayed: bool) -> TopicPurge:

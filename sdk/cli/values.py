@@ -40,6 +40,7 @@ size = _for_click(parsing.size)
 byte_rate = _for_click(parsing.byte_rate)
 rate = _for_click(parsing.rate)
 moment = _for_click(parsing.moment)
+purge_moment = _for_click(parsing.purge_moment)
 identity = _for_click(parsing.identity)
 place = _for_click(parsing.place)
 

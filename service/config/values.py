@@ -233,7 +233,7 @@ def _read_number(text: str, unit: str) -> int | None:
     if unit == "%" and (percent := _PERCENT.fullmatch(text)):
         return None if 0 < float(percent[1]) < 1 else round(float(percent[1]))
     # "1M" may mean a month, and a node that read it as a minute would delete what it should keep.
-    if unit in _QUANTITIES and not re.search(r"[\d\s]M(?![A-Za-z])", text):
+    if unit in _QUANTITIES and not parsing.may_mean_months(text):
         with suppress(parsing.ParseError):
             return _QUANTITIES[unit](text)
     return None

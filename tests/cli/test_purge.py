@@ -43,3 +43,10 @@ def test_a_failure_after_the_first_part_is_partly_done(tallymq, server):
     failed = tallymq("topic", "purge", "t", "--yes")
     assert failed.code == Exit.PARTLY_DONE
     assert "after 5 of 9 messages" in failed.err
+
+
+@pytest.mark.parametrize("flag", ["--before", "--since"])
+def test_a_time_that_may_mean_months_is_refused(tallymq, server, flag):
+    server.will("PurgeTopic", *COUNTS)
+    assert "minutes or months" in tallymq("topic", "purge", "t", "--delayed", flag, "6M ago", "--yes").err
+    assert not purged(server)

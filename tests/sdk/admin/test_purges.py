@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from tallymq import Tally
+from tallymq.exceptions import ConfigurationError
 
 
 @pytest.fixture
@@ -24,6 +25,8 @@ def test_a_purge_says_what_groups_lose_and_the_topic_stays_usable(tally, name, c
         tally.publish(name, "junk", key=str(number))
     tally.publish(name, bytes(500), delay=timedelta(hours=1))
     assert tally.admin.purge_topic(name, before="1h ago").messages == 0
+    with pytest.raises(ConfigurationError, match="minutes or months"):
+        tally.admin.purge_topic(name, before="6M ago")
     preview = tally.admin.purge_topic(name, dry_run=True)
     assert (preview.messages, preview.groups, preview.kept_delayed) == (3, {name: 3}, 1)
     assert tally.admin.purge_topic(name) == preview
