@@ -124,6 +124,8 @@ def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
         erasure = run.writer.erase_deleted(erasure.erasure_id)
     incomplete = [node for node in erasure.nodes if node.unerased_messages]
     run.printer.entry(item_of(erasure), _erasure_outcome(incomplete))
+    if resume:
+        run.printer.say("This covers only what was deleted before the erasure began. For the rest, omit --resume.")
     run.printer.say("Dead letters, delayed messages and transactions in doubt that a purge has left are still stored.")
     if incomplete:
         ctx.exit(Exit.FAILURE)

@@ -20,3 +20,8 @@ def test_it_names_the_topics_in_which_deleted_messages_remain(tallymq, server, m
     assert ended.code == Exit.FAILURE
     assert expected in ended.out
     assert "Dead letters" in ended.err
+
+
+def test_a_resumed_erasure_makes_no_claim_about_later_deletions(tallymq, server):
+    server.will("EraseDeleted", admin.EraseDeletedReply(erasure_id="e", done=True))
+    assert "only what was deleted before" in tallymq("cluster", "erase", "--resume", "e").err
