@@ -17,6 +17,7 @@ from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flag
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import show_duration, show_size, valid_text
+from tallymq.proto.refusals import Error
 
 
 def group_item(found: GroupStatus) -> Item:
@@ -93,6 +94,17 @@ def create(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from
     chooses where to start. A consumer also creates its group on first use.
     """
     _update(run, name, flags, create=True)
+    if flags["topic"] and _is_unknown_topic(run, flags["topic"]):
+        run.printer.say(f"Topic {flags['topic']} does not exist yet. Check the spelling with `tallymq topic list`.")
+
+
+def _is_unknown_topic(run: Run, topic: str) -> bool:
+    try:
+        run.reader.describe_topic(topic)
+    except Failure as failure:
+        # The group exists by now, so a failed lookup must not fail the command.
+        return failure.name == Error.UNKNOWN_TOPIC
+    return False
 
 
 @group.command(

@@ -265,6 +265,13 @@ def test_an_oversized_message_is_rejected_permanently(node: Tallymq) -> None:
     assert (error["name"], error["definite"], error["retryable"]) == ("BATCH_TOO_LARGE", True, False)
 
 
+def test_a_group_for_a_misspelled_topic_is_created_with_a_warning(node: Tallymq, topic: str) -> None:
+    created = node("group", "create", topic, "--topic", "odrers")
+    assert created.code == 0
+    assert "Topic odrers does not exist yet" in created.err
+    assert not node("group", "create", topic, "--topic", topic).err
+
+
 def test_a_group_is_paused_and_reset_and_messages_are_found(node: Tallymq, topic: str) -> None:
     first = node("message", "publish", topic, "first", "--key", "k", "--search-key", "order-1").data
     node("message", "publish", topic, "second", "--key", "k")
