@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator
 from itertools import chain
 from typing import Any
 
@@ -28,35 +28,42 @@ def reference_count(view: View, index: int) -> int:
     return 0 if value is None else decode(value, BodyState).count
 
 
-def reference_pages(view: View) -> Iterator[list[Use]]:
-    """Yield all references of a shard in pages. The view must not change meanwhile, because references move."""
+def reference_pages(view: View) -> Iterator[list[tuple[Reference, int, str]]]:
+    """Yield each `Use` of a shard with its topic, or "" if that is unknown, in pages.
+
+    The view must not change meanwhile, because references move.
+    """
+    topics = yield from _topics_by_queue_id(view)
     for prefix, kind, use_of in _HOLDERS:
-        for page in _pages(view, prefix):
-            yield [use_of(decode(value, kind)) for _, value in page]
+        start = prefix
+        while page := view.range(start, keys.end_of(prefix), PAGE):
+            states = [(key, decode(value, kind)) for key, value in page]
+            yield [
+                (*use_of(state), state.topic if kind is HalfState else topics.get(key[_QUEUE_ID], ""))
+                for key, state in states
+            ]
+            start = page[-1][0] + b"\0"
 
 
 def count_by_topic(view: View, matches: Callable[[Reference], bool]) -> Counter[str]:
     """Return each topic's number of deliverable messages in the batches that match."""
-    topics: dict[bytes, str] = {}
-    after = ("", 0)
-    while queues := lookup.queues(view, *after, PAGE):
-        topics |= {keys.queue_id_of(each.topic_id, each.queue): each.topic for each in queues}
-        after = queues[-1].topic, queues[-1].queue
     found = Counter[str]()
-    for prefix, kind, use_of in _HOLDERS:
-        for key, value in chain.from_iterable(_pages(view, prefix)):
-            state = decode(value, kind)
-            reference, records = use_of(state)
-            if records and matches(reference):
-                found[state.topic if kind is HalfState else topics[key[_QUEUE_ID]]] += records.bit_count()
+    for reference, records, topic in chain.from_iterable(reference_pages(view)):
+        if records and matches(reference):
+            found[topic] += records.bit_count()
     return found
 
 
-def _pages(view: View, prefix: bytes) -> Iterator[Sequence[tuple[bytes, bytes]]]:
-    start = prefix
-    while page := view.range(start, keys.end_of(prefix), PAGE):
-        yield page
-        start = page[-1][0] + b"\0"
+def _topics_by_queue_id(view: View) -> Generator[list[Any], None, dict[bytes, str]]:
+    """Return the topics of a shard's queues. Yield empty pages meanwhile, so that the caller can pause."""
+    topics: dict[bytes, str] = {}
+    after = ("", 0)
+    while queues := lookup.queues(view, *after, PAGE):
+        if topics:
+            yield []
+        topics |= {keys.queue_id_of(each.topic_id, each.queue): each.topic for each in queues}
+        after = queues[-1].topic, queues[-1].queue
+    return topics
 
 
 def _selected(state: QueueEntry | DelayedState | HeldState) -> Use:
