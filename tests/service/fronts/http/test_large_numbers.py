@@ -23,7 +23,8 @@ SMALL_NAMES = """
     deleted disk_bytes earlier_epoch failed free_bytes free_bytes_min held in_doubt index lag_messages leased
     left log_bytes messages messages_per_second missed offset operation prepared priority queue record_bytes
     replay_epoch replayed skipped status stored succeeded term topics unanswered waiting waiting_bytes Topic.id
-    groups offsets scanned_count syncs topic_id
+    groups offsets scanned_count syncs topic_id size_bytes delayed_bytes undated purged_delayed unfinished
+    remaining_bytes unerased_messages
 """
 """Counts, sizes that a machine holds, and values whose range the service limits."""
 
