@@ -19,6 +19,8 @@ JUNK = b"<junk of flood> "
 FLOOD_MIB = 40
 """More than two segments."""
 MOMENT_S = 4.0
+ERASURE_S = 600.0
+"""An erasure rewrites every entry of the round so far, and yields to the load."""
 
 
 class Flood(Nemesis):
@@ -46,7 +48,7 @@ class Flood(Nemesis):
         """Heal the other fault, and finish the erasure."""
         self.meanwhile.heal()
         self.field.wait_whole()
-        wait_for("the erasure to end", lambda: self._erase(self.erasure_id).done, END_S, pause_s=0.5)
+        wait_for("the erasure to end", lambda: self._erase(self.erasure_id).done, ERASURE_S, pause_s=0.5)
         for node in self.field.nodes:
             assert not (files := files_with(node, JUNK)), f"{node.name} has kept the flood in {files}"
 
