@@ -101,7 +101,7 @@ def check_mysql_json(document: object) -> None:
 def _text_or_json(value: object, _column: ColumnType, reader: Reader) -> object:
     """Bind a string as it is. If the column is JSON, its constraint refuses a string that holds no document."""
     if isinstance(value, str) and _is_json(value):
-        reader.warn("a view or the user's rights hide whether the type is JSON. If so, a string of JSON is parsed")
+        reader.warn_once("a view or the user's rights hide whether the type is JSON. If so, a string of JSON is parsed")
     return as_text(value)
 
 
@@ -112,7 +112,7 @@ def _boolean(value: object, column: ColumnType, reader: Reader) -> object:
     except Unfit:
         if dialect != "sqlite":
             raise
-        reader.warn("a value is not a boolean, and is stored as it is")
+        reader.warn_once("a value is not a boolean, and is stored as it is")
         return numbers.sqlite_number(value, column) if isinstance(value, (int, Decimal)) else as_text(value)
     is_word = isinstance(value, str) and value.strip().isalpha()
     return value if dialect == "sqlite" and is_word and reader.prefers_old(readings.FLAG_WORD) else number
@@ -202,7 +202,7 @@ def _label(value: object, column: ColumnType, reader: Reader) -> object:
     if _NUMERAL.fullmatch(text) and text.rstrip() not in labels:
         if any(map(_NUMERAL.fullmatch, labels)) or (column.kind == "enum" and Decimal(text) == 0):
             raise Unfit("is not one of the labels")
-        reader.warn("a number is no label, and is taken as a position or a bit mask")
+        reader.warn_once("a number is no label, and is taken as a position or a bit mask")
         return numbers.whole(text.strip())
     return text
 
@@ -210,7 +210,7 @@ def _label(value: object, column: ColumnType, reader: Reader) -> object:
 def _year(value: object, _column: ColumnType, reader: Reader) -> object:
     year = numbers.whole(value.strip() if isinstance(value, str) else value)
     if 0 <= year < 100:
-        reader.warn("a year has fewer than four digits, so the database chooses the century")
+        reader.warn_once("a year has fewer than four digits, so the database chooses the century")
         # To MySQL, "00" is 2000, and 0 is the zero year.
         return value
     if not 1901 <= year <= 2155:

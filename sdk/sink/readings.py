@@ -98,7 +98,7 @@ class Reader:
             log.error("%s: %s. %s", self.subject, ambiguity.described(self.session), CHOOSE)
         return self.is_fallback and not ambiguity.is_about_zones
 
-    def warn(self, remark: str) -> None:
+    def warn_once(self, remark: str) -> None:
         """Log a warning about the field, once."""
         if self._is_first(remark):
             log.warning("%s: %s", self.subject, remark)

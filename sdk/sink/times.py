@@ -101,11 +101,13 @@ def time_text(value: object, kind: str, reader: Reader, zone_use: ZoneUse | None
         return _converted(text, kind, reader, zone_use)
     except _UnknownForm:
         if _takes_short_year(text, kind, reader):
-            reader.warn("a date has no year of four digits, so its first two are the year. --reading 0.4 refuses it")
+            reader.warn_once(
+                "a date has no year of four digits, so its first two are the year. --reading 0.4 refuses it"
+            )
             return text
         if not _is_left_to_server(text, kind, reader):
             raise
-    reader.warn("a date or a time is not in ISO 8601, so the server reads it by its own settings")
+    reader.warn_once("a date or a time is not in ISO 8601, so the server reads it by its own settings")
     zone = reader.options.zone or (UTC if reader.options.reading == "0.4" else None)
     if zone and reader.session.dialect == "postgresql" and kind in ("timestamp", "instant"):
         return _converted(reader.session.parsed(text, str(zone)), kind, reader, zone_use)
@@ -260,7 +262,7 @@ def _counted_moment(count: str, kind: str, reader: Reader) -> _Moment:
     is_near_epoch = kind != "date" and Decimal(count) != 0 and abs(moment.time - _EPOCH) < _NEAR_EPOCH
     if is_near_epoch or moment.time.year not in _PLAUSIBLE_YEARS:
         when = "near 1970-01-01" if is_near_epoch else "before 1900 or after 2199"
-        reader.warn(f"a number became an implausible time, {when}. {_unit_advice(kind, reader)}")
+        reader.warn_once(f"a number became an implausible time, {when}. {_unit_advice(kind, reader)}")
     return moment
 
 

@@ -166,7 +166,7 @@ class Parameter:
             if must_be_whole or Decimal(numbers.in_full(value)) == int(value):
                 value = Decimal(numbers.whole(value))
         if place.is_auto_increment and self.column and not self.is_operand and value == 0:
-            reader.warn("an INSERT replaces 0 by AUTO_INCREMENT, unless the SQL mode has NO_AUTO_VALUE_ON_ZERO")
+            reader.warn_once("an INSERT replaces 0 by AUTO_INCREMENT, unless the SQL mode has NO_AUTO_VALUE_ON_ZERO")
         if place.kind == "text" and isinstance(value, Decimal):
             return numbers.in_full(value)
         if self.dialect == "sqlite" and self.column and place.kind in NUMBERS and not self.is_operand:

@@ -35,6 +35,7 @@ WITHOUT = {
     # This reads only records that its caller has just encoded.
     "tallymq.service.core.simple.produce._request",
     # These read only replies that a node has encoded.
+    "tallymq.service.fronts.admin.handlers.Admin.purge_topic",
     "tallymq.service.fronts.admin.handlers.Admin.trace_queue",
     "tallymq.service.fronts.admin.handlers.Admin.trace_transactions",
     # PyJWT does the decoding.
