@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Sequence
 from datetime import timedelta
@@ -129,6 +130,12 @@ def sink(
             run.client(inbox=driver.source, inbox_keep=keep) as client,
             logging_to_stderr(database, "tallymq.sink", logged_cause),
         ):
+            logging.getLogger("psycopg").addFilter(_is_informative)
             log_risks(handler)
             client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
             run_sink(client, database, handler, listener)
+
+
+def _is_informative(record: logging.LogRecord) -> bool:
+    """Drop psycopg's warning that it skipped the rest of a failed batch. The sink reports the failure itself."""
+    return not record.getMessage().endswith(": pipeline aborted")

@@ -62,17 +62,11 @@ def log_risks(sink: Sink) -> None:
         log.error("%s", risk)
 
 
-def _is_informative(record: logging.LogRecord) -> bool:
-    """Drop psycopg's warning that it skipped the rest of a failed batch. The sink reports the failure itself."""
-    return not record.getMessage().endswith(": pipeline aborted")
-
-
 def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.socket | None) -> None:
     """Consume until SIGTERM or Ctrl-C, and then close the client, whose only consumer is the sink.
 
     It waits for a service that is unavailable. Raises TallyError if the service refuses the consumer.
     """
-    logging.getLogger("psycopg").addFilter(_is_informative)
     (spec,) = client.consumers
     metrics = Metrics(spec.topic, spec.group)
     identity = SinkIdentity(database, sink.work)
