@@ -58,6 +58,8 @@ class Position:
     """The last token of each unfinished offset that was delivered, and until when it holds."""
     dead: set[int] = field(default_factory=set)
     reset_ms: int = 0
+    purge_end: int = 0
+    """An unfinished purge may have moved the group past the offsets below this one."""
 
 
 class Deliveries:
@@ -89,6 +91,9 @@ class Deliveries:
 
     def owed(self, place: Place) -> Iterator[tuple[int, Visible]]:
         """Yield the offsets and messages that a group has yet to finish on a queue."""
+        return (each for each in self._deliverable(place) if each[0] >= self.positions[place].purge_end)
+
+    def _deliverable(self, place: Place) -> Iterator[tuple[int, Visible]]:
         queue, position = self.queues[place.topic_id, place.queue], self.positions[place]
         for offset in range(max(position.start, queue.first_offset), len(queue.messages)):
             message = queue.messages[offset]
@@ -101,7 +106,7 @@ class Deliveries:
     def leased(self, place: Place, result: Leased, now_ms: int, ledger: Ledger) -> None:
         """Check and note the result of a lease."""
         position = self.positions[place]
-        owed, taken = dict(self.owed(place)), {offset: run for run in result.runs for offset in _offsets(run)}
+        owed, taken = dict(self._deliverable(place)), {offset: run for run in result.runs for offset in _offsets(run)}
         for offset, run in taken.items():
             if offset not in owed:
                 raise Violation(f"delivery: {place} got offset {offset}, which is finished or not for it")
@@ -177,14 +182,17 @@ class Deliveries:
         self.queues[topic_id, number].first_offset = first_offset
 
     def purged(self, command: c.PurgeQueue, result: Purged) -> None:
-        """Check and note a purge. The queues of a run are so short that one command moves every group."""
+        """Check and note a purge. A command removes messages only once every group has moved past them."""
         queue = self.queues[command.topic_id, command.queue]
         end = max(min(command.end_offset, len(queue.messages)), queue.first_offset)
         queue.first_offset += result.removed
         if queue.first_offset > end or (result.complete and queue.first_offset < end):
             raise Violation(f"purge: {command} has left the queue at offset {queue.first_offset}")
         for place, position in self.positions.items():
-            if place[2:] == (command.topic_id, command.queue):
+            if place[2:] != (command.topic_id, command.queue):
+                continue
+            position.purge_end = max(position.purge_end, end)
+            if result.removed or result.complete:
                 position.start = max(position.start, end)
                 position.leases = {offset: lease for offset, lease in position.leases.items() if offset >= end}
 
