@@ -2,12 +2,14 @@
 
 from random import Random
 
+from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.storage.keys import checkpoint_key
 from tallymq.raftlog.wal.checkpoint import BEGINNING, decode_checkpoint
 from tallymq.raftlog.wal.damage import DamagedLogReader
 from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
+from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import NOWHERE, Position
-from tallymq.raftlog.wal.records import BLOCK_BYTES, RAFT_KINDS, Kind, Record
+from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, RAFT_KINDS, Kind, Record
 from tallymq.raftlog.wal.segments import Segments, segment_name
 from tests.simulator.disk import SimulatedContent, SimulatedDisk, SimulatedStore
 
@@ -69,6 +71,23 @@ def lose_end(disk: SimulatedDisk, store: SimulatedStore, kind: str, protected: P
         start, zeros = max(len(content.synced.rstrip(b"\0")) - chance.randrange(8 * BLOCK_BYTES), 0), 0
     content.damage(lambda data: data.__setitem__(slice(start, None), bytes(zeros)))
     return Position(number, 1)
+
+
+def stored_range(disk: SimulatedDisk, log: NodeLog, shard: int, index: int) -> tuple[SimulatedContent, int, int]:
+    """Return the file that holds an entry's body, and the start and end of the body's record."""
+    location = log._body_location(shard, index)
+    content = disk.files[segment_name(location.segment, log._segments.salt(location.segment))]
+    assert isinstance(content, SimulatedContent)
+    return content, location.offset, location.offset + HEADER_BYTES + location.prefix_bytes + location.length
+
+
+def is_damage_injected(disk: SimulatedDisk, log: NodeLog, shard: int, index: int) -> bool:
+    """Return whether a fault hit the blocks that hold an entry's body now. A copy of damaged bytes does not count."""
+    try:
+        content, start, end = stored_range(disk, log, shard, index)
+    except (BodyDamaged, LookupError):
+        return False
+    return content.is_damaged(start, end)
 
 
 def _records(segments: Segments, store: SimulatedStore, until: Position) -> list[tuple[int, Record]]:

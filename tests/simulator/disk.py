@@ -25,11 +25,13 @@ class SimulatedContent(Content):
     def __init__(self, data: bytes = b"") -> None:
         super().__init__(data)
         self.bad_blocks: set[int] = set()
+        self.corrupt_blocks: set[int] = set()
 
     def after_power_cut(self, random: Random) -> "SimulatedContent":
         found = super().after_power_cut(random)
         assert isinstance(found, SimulatedContent)
         found.bad_blocks = set(self.bad_blocks)
+        found.corrupt_blocks = set(self.corrupt_blocks)
         return found
 
     def synchronize(self) -> None:
@@ -43,9 +45,17 @@ class SimulatedContent(Content):
 
     def damage(self, change: Callable[[bytearray], None]) -> None:
         """Corrupt the durable bytes without the writer's knowledge."""
+        before = bytes(self.synced)
         change(self.synced)
+        for block in range(0, len(before), BLOCK_BYTES):
+            if before[block : block + BLOCK_BYTES] != self.synced[block : block + BLOCK_BYTES]:
+                self.corrupt_blocks.add(block)
         self.data = bytearray(self.synced)
         self.pending.clear()
+
+    def is_damaged(self, start: int, end: int) -> bool:
+        """Return whether a fault has corrupted a block in this range or made one unreadable."""
+        return any(block < end and start < block + BLOCK_BYTES for block in self.bad_blocks | self.corrupt_blocks)
 
 
 class SimulatedFile(MemoryFile):

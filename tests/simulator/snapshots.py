@@ -1,5 +1,6 @@
 """Drive one node's snapshots and log reclamation, supplying the timers, messages and flushes that the host would."""
 
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,6 +15,7 @@ from tallymq.raftlog.snapshot.codec import decode_snapshot, encode_snapshot
 from tallymq.raftlog.snapshot.messages import Envelope
 from tallymq.raftlog.snapshot.shard_snapshots import Parts, Rate, Slots, Snapshots, SnapshotSettings
 from tallymq.txn.model.types import ALL_METADATA, Reference
+from tests.simulator.corruption import is_damage_injected
 
 if TYPE_CHECKING:
     from tests.simulator.node import Node
@@ -99,6 +101,9 @@ class NodeSnapshots:
         self.look()
 
     def _damaged(self, shard: int, reference: Reference) -> None:
+        """Start a repair. The shard calls this method while it handles the error of the read."""
+        if is_damage_injected(self._node.disk, self._node.log, shard, reference.index):
+            self._world.injected_errors.append(sys.exception())
         self.shards[shard].damaged(reference)
         self.look()
 

@@ -80,6 +80,8 @@ class World(Timeline):
         self._plan = list(faults)
         self._answerers = 0
         self.installed = 0
+        # The errors of reads from blocks that a fault has damaged.
+        self.injected_errors: list[BaseException | None] = []
 
     def bootstrap_members_of(self, shard: int) -> DesiredMembers:
         """Return a shard's bootstrap members. Nodes that join later learn the members from its log."""
@@ -142,7 +144,7 @@ class World(Timeline):
         finally:
             for node in self.nodes.values():
                 node.ended()
-        self.broken += [str(line) for line in said if line["log_level"] == "error" and not _is_end(line)]
+        self.broken += [str(line) for line in said if line["log_level"] == "error" and not self._is_injected(line)]
         if self.broken:
             raise Violation(f"service: {self.broken[0]}")
         verdict = check(self.history)
@@ -150,6 +152,13 @@ class World(Timeline):
             first = verdict.anomalies[0]
             raise Violation(f"{first.kind}: {first.text} ({len(verdict.anomalies)} anomalies)")
         return self.figures()
+
+    def _is_injected(self, line: Mapping[str, Any]) -> bool:
+        """Return whether a log line merely reports a fault: a crash in a background task, or a damaged block."""
+        error = line.get("exc_info")
+        if line["event"] == "stored batch cannot be served" and error in self.injected_errors:
+            return True
+        return isinstance(error, Crash)
 
     def _go_through(self) -> None:
         self.start_nodes()
@@ -309,11 +318,6 @@ class World(Timeline):
                 states.append([(key[len(begin) :], value) for key, value in pairs])
             if any(state != states[0] for state in states):
                 raise Violation(f"state machine safety: the states of shard {shard} differ")
-
-
-def _is_end(line: Mapping[str, Any]) -> bool:
-    """Return whether a log line merely reports a simulated crash inside a background task."""
-    return isinstance(line.get("exc_info"), Crash)
 
 
 class Prober(Operator):
