@@ -106,8 +106,11 @@ async def test_text_that_is_not_unicode_is_rejected(node):
             await node.node.parts.core.simple.send(Principal(), [Message("orders", **bad)])
 
 
-async def test_damaged_and_forged_transaction_ids_change_nothing(node, stub):
-    prepared, tokens = await prepare(stub, *keyed(20)), Tokens(node.node.parts.core.cluster_name)
+async def test_damaged_and_forged_transaction_ids_change_nothing(node, stub, monkeypatch):
+    # A check or a participant's inquiry that falls due would change the state.
+    monkeypatch.setattr("tallymq.service.core.simple.produce.INQUIRY_AFTER_MS", 3_600_000)
+    prepared = await prepare(stub, *keyed(20), check_after_ms=3_600_000)
+    tokens = Tokens(node.node.parts.core.cluster_name)
     group, handle = tokens.transaction(prepared.transaction_id)
     cases = [
         ("MISSING_FIELD", ""),
