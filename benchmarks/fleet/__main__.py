@@ -151,7 +151,7 @@ def node_restart(end: Callable[[Node], object], what: str, target: str, rig: Rig
         others = [node for node in cluster.nodes if node is not victim]
         led = {shard.shard for shard in route.shards if shard.leader == victim.name}
         hit = [[each.topic for each in route.topics if shard in each.queue_shards] for shard in led]
-        spared = [each.topic for each in route.topics if led.isdisjoint(each.queue_shards)]
+        unaffected = [each.topic for each in route.topics if led.isdisjoint(each.queue_shards)]
         calls_before = upkeep_calls(others)
         began = time.time()
         end(victim)
@@ -160,7 +160,8 @@ def node_restart(end: Callable[[Node], object], what: str, target: str, rig: Rig
         ended = time.time()
         pause_s = max(longest_pause_s(fleet.times("handled", topics), began, ended) for topics in hit if topics)
         measured = (
-            f"its shards pause for {pause_s:.1f} s; the others keep {lowest_share(fleet, spared, began, ended):.0%} "
+            f"its shards pause for {pause_s:.1f} s; "
+            f"the others keep {lowest_share(fleet, unaffected, began, ended):.0%} "
             f"of their rate in their worst second; {len(fleet.times('failed')):,} calls fail"
         )
         yield Row(f"{what}, {rig.clients:,} clients", measured, target)
