@@ -200,7 +200,7 @@ def fence(dialect: str, ids: Sequence[str]) -> Steps:
 
 def clean_markers(dialect: str, ids: Sequence[str]) -> Plain:
     """Delete the markers of up to IDS_MAX commits that the service has confirmed."""
-    yield from _clean(dialect, schema.COMMITTED, ids)
+    yield from delete_rows(dialect, schema.COMMITTED, ids)
 
 
 def clean_fences(dialect: str, kept_ms: int) -> Plain:
@@ -214,12 +214,13 @@ def clean_fences(dialect: str, kept_ms: int) -> Plain:
     clock = yield Statement(f"SELECT {schema.CLOCK_MS[dialect]}")
     before_ms = number(clock.rows[0][0]) - kept_ms
     after = ""
-    while page := (yield from _old(dialect, schema.ABORTED, after, 0, before_ms)):
-        yield from _clean(dialect, schema.ABORTED, page)
+    while page := (yield from old_rows(dialect, schema.ABORTED, after, 0, before_ms)):
+        yield from delete_rows(dialect, schema.ABORTED, page)
         after = page[-1]
 
 
-def _clean(dialect: str, state: int, ids: Sequence[str]) -> Plain:
+def delete_rows(dialect: str, state: int, ids: Sequence[str]) -> Plain:
+    """Delete up to IDS_MAX markers or fence rows, in a transaction of their own."""
     yield from begin(dialect)
     yield Statement(*schema.delete_named(dialect, state, ids))
     yield Statement("COMMIT")
@@ -227,10 +228,13 @@ def _clean(dialect: str, state: int, ids: Sequence[str]) -> Plain:
 
 def old_markers(dialect: str, after: str, before_ms: int) -> Generator[Statement, Rows, list[str]]:
     """Return a page of the ids whose commit marker predates `before_ms` by at most ASKED_MS."""
-    return (yield from _old(dialect, schema.COMMITTED, after, before_ms - ASKED_MS, before_ms))
+    return (yield from old_rows(dialect, schema.COMMITTED, after, before_ms - ASKED_MS, before_ms))
 
 
-def _old(dialect: str, state: int, after: str, since_ms: int, before_ms: int) -> Generator[Statement, Rows, list[str]]:
+def old_rows(
+    dialect: str, state: int, after: str, since_ms: int, before_ms: int
+) -> Generator[Statement, Rows, list[str]]:
+    """Return the next page of ids after `after`, of the markers or fence rows from between two times."""
     yield from _read_committed(dialect)
     found = yield Statement(*schema.select_old(state, after, since_ms, before_ms))
     return [text(row[0]) for row in found.rows]

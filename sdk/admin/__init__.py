@@ -30,7 +30,7 @@ from tallymq.admin.cluster import (
 )
 from tallymq.admin.connections import ClosedConnections, Connection, Connections
 from tallymq.admin.erasure import Erasure, NodeErasure
-from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, UncheckedRange
+from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, TablePruning, UncheckedRange
 from tallymq.admin.membership import Admission, ClusterSize, NodeChange, NodeOperation, PlanStep, ShardTransfer
 from tallymq.admin.messages import (
     DeadLetter,
@@ -141,6 +141,7 @@ __all__ = [
     "ShardTransfer",
     "StopCheck",
     "StoredMessage",
+    "TablePruning",
     "TenantStatus",
     "Topic",
     "TopicPurge",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
+from dataclasses import asdict
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from tallymq.admin._reconcile.ledger import Ledger
 
 DIFFERENCES_MAX = 1_000_000
+RowKind = Literal["inbox", "key_locks", "fence_rows", "markers"]
 UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]
 
 
@@ -121,6 +123,27 @@ class InboxPruning:
 
     group: str
     topic: str | None
+    deleted: int = 0
+    before: datetime | None = None
+    skipped: str | None = None
+
+
+@result
+class TablePruning:
+    """What `prune_tables` did for one kind of row.
+
+    Attributes:
+        rows: The kind.
+        group: The consumer group of inbox rows; None for the other kinds.
+        topic: As in `InboxPruning`; None for the other kinds.
+        deleted: The rows that were deleted, or would be.
+        before: As in `InboxPruning`; None for the other kinds.
+        skipped: Why the rows were not pruned, or not to the end; None if they were.
+    """
+
+    rows: RowKind
+    group: str | None = None
+    topic: str | None = None
     deleted: int = 0
     before: datetime | None = None
     skipped: str | None = None
@@ -228,25 +251,61 @@ class InboxOperations(Caller):
             deleted = sum(each.deleted for each in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"))
         """
         from tallymq._db.access import opened
-        from tallymq._inbox.sql import pruning
 
-        keep_ms, call, done = keep_ms_of("keep", keep), self._calling(timeout_s), list[InboxPruning]()
-        named = [] if group is None else [check_name(group, "Consumer group")]
-        if topic is not None:
-            await call(pb.GetTopicRequest(name=check_name(topic, "Topic")), pb.GetTopicReply)
+        keep_ms = keep_ms_of("keep", keep)
+        call = self._calling(timeout_s)
+        await _check_names(call, group, topic)
         async with opened(inbox) as database:
-            await database.run(pruning.require_visible)
-            stored = [] if named else await database.run(lambda _dialect: pruning.groups())
-            for name in named + stored:
-                try:
-                    queues = (await call(pb.GetGroupRequest(name=name), pb.GetGroupReply)).group.queues
-                except UnknownGroup:
-                    if named:
-                        raise
-                    done.append(InboxPruning(group=name, topic=None, skipped="the service has no such group"))
-                    continue
-                for each in sorted({queue.topic for queue in queues if topic in (None, queue.topic)}):
-                    done.append(await _prune(call, database, name, each, keep_ms, dry_run=dry_run))
+            return await _prune_inbox(call, database, group, topic, keep_ms, dry_run=dry_run)
+
+    @operation
+    async def prune_tables(
+        self,
+        database: object,
+        *,
+        keep: Duration,
+        group: str | None = None,
+        topic: str | None = None,
+        dry_run: bool = False,
+        timeout_s: float | None = None,
+    ) -> list[TablePruning]:
+        """Like `prune_inbox`, and also delete the key locks, fence rows and markers that other clients leave behind.
+
+        Args:
+            database: A sender's or a receiver's database. All its producers must use this cluster.
+            keep: How long inbox rows are kept. So are markers that the broker has forgotten, but for at least 7 days.
+            group: Only this consumer group's inbox rows and key locks.
+            topic: Only this topic's inbox rows and key locks.
+            dry_run: Only count the rows.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
+
+        Returns:
+            The items of `prune_inbox`, and one for each other kind of row whose table exists.
+
+        Raises:
+            ConfigurationError: The database has none of the tables, or its role lacks a right.
+
+        Example:
+            deleted = sum(each.deleted for each in tally.admin.prune_tables("sqlite:///b.db", keep="30d"))
+        """
+        from tallymq._db.access import opened
+        from tallymq._pruning.leftovers import Leftovers, tables_to_prune
+
+        keep_ms = keep_ms_of("keep", keep)
+        call = self._calling(timeout_s)
+        await _check_names(call, group, topic)
+        done: list[TablePruning] = []
+        async with opened(database) as connection:
+            tables = await connection.run(tables_to_prune)
+            leftovers = Leftovers(call, connection, dry_run=dry_run)
+            if "tallymq_inbox" in tables:
+                pruned = await _prune_inbox(call, connection, group, topic, keep_ms, dry_run=dry_run)
+                done += [TablePruning(rows="inbox", **asdict(each)) for each in pruned]
+            if "tallymq_turn" in tables:
+                done.append(await _total("key_locks", leftovers.idle_key_locks(group, topic)))
+            if "tallymq_txn" in tables:
+                done.append(await _total("fence_rows", leftovers.fence_rows()))
+                done.append(await _total("markers", leftovers.markers(keep_ms)))
         return done
 
     def _calling(self, timeout_s: float | None) -> Call:
@@ -256,6 +315,45 @@ class InboxOperations(Caller):
             return await self._call(request, reply_type, timeout_s)
 
         return call
+
+
+async def _check_names(call: Call, group: str | None, topic: str | None) -> None:
+    if group is not None:
+        check_name(group, "Consumer group")
+    if topic is not None:
+        await call(pb.GetTopicRequest(name=check_name(topic, "Topic")), pb.GetTopicReply)
+
+
+async def _prune_inbox(
+    call: Call, inbox: OwnConnection, group: str | None, topic: str | None, keep_ms: int, *, dry_run: bool
+) -> list[InboxPruning]:
+    from tallymq._inbox.sql import pruning
+
+    await inbox.run(pruning.require_visible)
+    done: list[InboxPruning] = []
+    for name in [group] if group else await inbox.run(lambda _dialect: pruning.groups()):
+        try:
+            queues = (await call(pb.GetGroupRequest(name=name), pb.GetGroupReply)).group.queues
+        except UnknownGroup:
+            if group:
+                raise
+            done.append(InboxPruning(group=name, topic=None, skipped="the service has no such group"))
+            continue
+        topics = sorted({queue.topic for queue in queues if topic in (None, queue.topic)})
+        done += [await _prune(call, inbox, name, each, keep_ms, dry_run=dry_run) for each in topics]
+    return done
+
+
+async def _total(rows: RowKind, batches: AsyncIterator[int]) -> TablePruning:
+    from tallymq._pruning.pruning import Skipped
+
+    deleted = 0
+    try:
+        async for count in batches:
+            deleted += count
+    except Skipped as error:
+        return TablePruning(rows=rows, deleted=deleted, skipped=str(error))
+    return TablePruning(rows=rows, deleted=deleted)
 
 
 async def _prune(

@@ -1,4 +1,4 @@
-"""`tallymq inbox prune`: deletes old rows of a consumer's inbox."""
+"""`tallymq inbox prune`: deletes old rows of a consumer's inbox, and on request those of the other tables."""
 
 from __future__ import annotations
 
@@ -40,25 +40,31 @@ def database(url: str, *, may_be_new: bool = False) -> Iterator[Source]:
     examples=(
         "tallymq inbox prune postgresql://bank@localhost/bank --keep 30d --dry-run",
         "tallymq inbox prune sqlite:///bank.db --keep 30d --group bank-b --topic transfers",
+        "tallymq inbox prune postgresql://bank@localhost/bank --keep 30d --all-tables",
     )
 )
 @url_argument
 @click.option("--keep", type=duration, required=True, metavar="DURATION", help="How long rows are kept, such as 30d.")
 @click.option("--group", type=valid_text, help="Only this consumer group.  [default: all that have rows]")
 @click.option("--topic", type=valid_text, help="Only this topic.  [default: all that each group reads]")
+@click.option(
+    "--all-tables", is_flag=True, help="Also delete old key locks, fence rows and markers, as a library does."
+)
 @dry_run_option
 @pass_run
-def prune(run: Run, urls: Sequence[str], keep: int, group: str | None, topic: str | None, dry_run: bool) -> None:
+def prune(
+    run: Run, urls: Sequence[str], keep: int, group: str | None, topic: str | None, all_tables: bool, dry_run: bool
+) -> None:
     """Delete the old rows of finished messages, in small batches, while the consumers run.
 
     A message that is replayed from before the pruned point becomes a dead letter, and is not applied twice. The URL may
     be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
     """
     with database(one_url(urls)) as source:
-        done = run.reader.prune_inbox(
-            source, keep=timedelta(milliseconds=keep), group=group, topic=topic, dry_run=dry_run
-        )
+        prune_rows = run.reader.prune_tables if all_tables else run.reader.prune_inbox
+        done = prune_rows(source, keep=timedelta(milliseconds=keep), group=group, topic=topic, dry_run=dry_run)
     columns = (
+        *([Column("ROWS", "rows")] if all_tables else []),
         Column("GROUP", "group"),
         Column("TOPIC", "topic"),
         Column("WOULD DELETE" if dry_run else "DELETED", "deleted", right=True),

@@ -42,6 +42,14 @@ class FencingToken:
         return f"{self.key_hash:016x}"
 
 
+@dataclass(frozen=True, slots=True)
+class Page:
+    """The rows of idle keys that a scan found, and the start of the next page, which is empty after the last."""
+
+    idle: Sequence[Sequence[object]]
+    next: str
+
+
 def _watermark(queue: int) -> str:
     return f"{_WATERMARK}{queue}"
 
@@ -151,6 +159,23 @@ def _number(value: object) -> int:
     return 0 if value is None else number(value)
 
 
+def groups_and_topics() -> Generator[Statement, Rows, list[tuple[str, str]]]:
+    """Return each group and topic that has rows."""
+    found = yield Statement("SELECT DISTINCT consumer_group, topic FROM tallymq_turn")
+    return [(text(group), text(topic)) for group, topic in found.rows]
+
+
+def scan(group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, Page]:
+    """Read a page of rows after `after`, and select those unchanged since `before_ms`."""
+    page = yield Statement(
+        "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn > ? "
+        "AND turn < ? ORDER BY turn LIMIT ?",
+        [group, topic, after, _WATERMARK, PAGE],
+    )
+    idle = [row for row in page.rows if _number(row[3]) < before_ms]
+    return Page(idle, text(page.rows[-1][0]) if len(page.rows) == PAGE else "")
+
+
 def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, str]:
     """In a transaction, scan a page of rows after `after` and delete those unchanged since `before_ms`.
 
@@ -158,17 +183,12 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
     waits for a deleted row sees them.
     """
     place = (group, topic)
-    page = yield Statement(
-        "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn > ? "
-        "AND turn < ? ORDER BY turn LIMIT ?",
-        [*place, after, _WATERMARK, PAGE],
-    )
-    old = [row for row in page.rows if _number(row[3]) < before_ms]
+    page = yield from scan(group, topic, after, before_ms)
     delete = "DELETE FROM tallymq_turn"
     if dialect == "mysql":
         # Without the hint, MySQL may scan the table and wait for the rows of running handlers.
         delete = "DELETE gone FROM tallymq_turn AS gone FORCE INDEX (PRIMARY)"
-    if old:
+    if old := page.idle:
         watermarks: dict[int, int] = {}
         for _name, queue, token, _changed_ms in old:
             watermarks[_number(queue)] = max(watermarks.get(_number(queue), 0), _number(token))
@@ -178,7 +198,7 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
             # Test the age again: the row may have been updated since the scan.
             where = f"consumer_group = ? AND topic = ? AND changed_ms < ? AND turn IN ({', '.join('?' * len(names))})"
             yield Statement(f"{delete} WHERE {where}", [*place, before_ms, *names])
-    return text(page.rows[-1][0]) if len(page.rows) == PAGE else ""
+    return page.next
 
 
 def _raise_watermarks(
