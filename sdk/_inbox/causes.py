@@ -14,8 +14,6 @@ would recognize. In that case the incoming message is *held*: nothing commits, a
 
 from __future__ import annotations
 
-import hashlib
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -26,7 +24,8 @@ from tallymq._base.records import HEADER_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MA
 from tallymq._db.adapter import unscoped
 from tallymq._db.intercept import unwrapped
 from tallymq.proto import messaging_pb2
-from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, REPAIR_HELD, derived_value
+from tallymq.proto.derived_ids import Derivation
+from tallymq.proto.headers import REPAIR_HELD
 from tallymq.types import NO_REPEAT, Reject, Repeat
 
 SPARE_HEADERS, SPARE_BYTES = 1, 128
@@ -100,16 +99,17 @@ class Cause:
         record = messaging_pb2.Record.FromString(message.record)
         kind = (message.topic, record.tag)
         self._positions[kind] = self._positions.get(kind, 0) + 1
-        # Clients of all versions must compute the same id from the same values.
-        identity = hashlib.sha256(json.dumps([*self._names, *kind, self._positions[kind]]).encode()).hexdigest()[:32]
-        record.headers.add(name=DERIVED_HEADER, value=derived_value(identity, message.topic, record).encode())
-        if self.repeat.repair_ms:
-            record.headers.add(name=REPAIR_HEADER, value=b"%d" % self.repeat.repair_ms)
-        size = sum(len(header.name.encode()) + len(header.value) for header in record.headers)
-        spare_bytes = min(HEADER_BYTES_MAX - size, RECORD_BYTES_MAX - record.ByteSize())
-        if len(record.headers) + SPARE_HEADERS > HEADERS_MAX or spare_bytes < SPARE_BYTES:
-            return None
-        return replace(message, record=record.SerializeToString())
+        return with_derived_id(message, record, Derivation(self._names, self._positions[kind], self.repeat.repair_ms))
+
+
+def with_derived_id(message: Outgoing, record: messaging_pb2.Record, derivation: Derivation) -> Outgoing | None:
+    """Return a message with its id, or None if it has no room. `record` is its parsed record, and is changed."""
+    derivation.add_headers(message.topic, record)
+    size = sum(len(header.name.encode()) + len(header.value) for header in record.headers)
+    spare_bytes = min(HEADER_BYTES_MAX - size, RECORD_BYTES_MAX - record.ByteSize())
+    if len(record.headers) + SPARE_HEADERS > HEADERS_MAX or spare_bytes < SPARE_BYTES:
+        return None
+    return replace(message, record=record.SerializeToString())
 
 
 def identified(connection: object, message: Outgoing) -> Outgoing | None:

@@ -11,8 +11,11 @@ from datetime import UTC, datetime
 import msgspec
 
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, numbered, outgoing
+from tallymq._inbox.causes import with_derived_id
 from tallymq.exceptions import TallyError
-from tallymq.proto.headers import RESERVED_HEADERS
+from tallymq.proto.derived_ids import REPEATED, derivation_of
+from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, derived_id
+from tallymq.proto.messaging_pb2 import Record
 from tallymq.proto.refusals import Error
 from tallymq.relay.identity import Numbering
 from tallymq.relay.layout import UNIX_S_MIN
@@ -49,19 +52,21 @@ def encode_rows(
 
     Without `numbering`, the outbox ids are random.
     """
+    derived_ids: set[str] = set()
     return [
         TOO_LARGE
         if values is None
-        else _encode(values, numbering.number_of(values) if numbering else "", with_id=table != MESSAGES)
+        else _encode(values, numbering.number_of(values) if numbering else "", derived_ids, with_id=table != MESSAGES)
         for _id, values in rows
     ]
 
 
-def _encode(values: Mapping[str, bytes], number: str, *, with_id: bool) -> Outgoing | Rejection:
+def _encode(values: Mapping[str, bytes], number: str, derived_ids: set[str], *, with_id: bool) -> Outgoing | Rejection:
     try:
         if "body" in values and "body_bytes" in values:
             raise ValueError("The row has both a body and body_bytes.")
         headers = _headers(values.get("headers", b""))
+        derived_from = headers.pop(DERIVED_HEADER, b"")
         if with_id:
             headers.setdefault("id", values.get("source_id", b""))
         if content_type := _content_type(values.get("body", b"")):
@@ -74,11 +79,30 @@ def _encode(values: Mapping[str, bytes], number: str, *, with_id: bool) -> Outgo
             headers=headers,
             deliver_at=_delivery_time(values.get("deliver_at", b"")),
         )
+        # A value without a colon was copied from another message, like the other reserved headers.
+        if b":" in derived_from:
+            message = _derived(message, derived_from.decode(errors="replace"), derived_ids)
     except TallyError as error:
         return Rejection(error.name, error.message[:REASON_CHARACTERS_MAX])
     except ValueError as error:
         return Rejection(Error.ILLEGAL_RECORD.name, str(error))
     return numbered(message, number)
+
+
+def _derived(message: Outgoing, derived_from: str, earlier_ids: set[str]) -> Outgoing:
+    """Return a handler's message with its derived id, and add that to the batch's `earlier_ids`. Raises ValueError."""
+    derivation = derivation_of(derived_from, f"The header {DERIVED_HEADER}")
+    if derivation is None:
+        return message
+    record = Record.FromString(message.record)
+    identified = with_derived_id(message, record, derivation)
+    if identified is None:
+        raise ValueError("The message has no room for the headers of its derived id.")
+    identity = derived_id(message.topic, record)
+    if identity in earlier_ids:
+        raise ValueError(f"The row {REPEATED}.")
+    earlier_ids.add(identity)
+    return identified
 
 
 def time_of(value: str) -> datetime | None:
@@ -113,7 +137,7 @@ def _tag(value: bytes) -> str:
         raise ValueError("The tag is not UTF-8.") from None
 
 
-def _headers(value: bytes) -> dict[str, str | bytes]:
+def _headers(value: bytes) -> dict[str, bytes]:
     """Parse a JSON object. A string is taken as it is, null is left out, and any other value stays JSON."""
     if value in {b"", b"null"}:
         return {}
@@ -122,7 +146,7 @@ def _headers(value: bytes) -> dict[str, str | bytes]:
             name: json.loads(raw).encode() if raw.startswith(b'"') else raw
             for name, each in msgspec.json.decode(value, type=dict[str, msgspec.Raw]).items()
             # A service that propagates headers may have copied the reserved ones from another message.
-            if (raw := bytes(each)) != b"null" and name not in RESERVED_HEADERS
+            if (raw := bytes(each)) != b"null" and (name == DERIVED_HEADER or name not in RESERVED_HEADERS)
         }
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise ValueError("The headers are not a JSON object.") from None

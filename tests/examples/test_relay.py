@@ -23,7 +23,7 @@ def blocks(language: str) -> list[str]:
 
 
 def test_the_guide_shows_the_examples_code() -> None:
-    (block,) = blocks("js")
+    block = blocks("js")[0]
     assert textwrap.indent(block, "  ") in (toolchains.EXAMPLES / "node/insert.js").read_text("utf-8")
 
 

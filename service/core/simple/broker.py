@@ -37,7 +37,7 @@ from tallymq.service.core.simple.dead_letters import DeadLetters
 from tallymq.service.core.simple.errors import hints, not_definite, outcomes
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Read, Received, Sent, TransactionCheck
 from tallymq.service.core.simple.produce import Producer
-from tallymq.service.core.simple.records import received_messages
+from tallymq.service.core.simple.records import check_database, received_messages
 from tallymq.service.core.simple.renewals import Renewals
 from tallymq.service.core.simple.reserved_decisions import ReservedDecisions
 from tallymq.service.core.simple.tokens import Tokens
@@ -46,7 +46,7 @@ from tallymq.service.core.transactions.sessions import CLIENT_BYTES_MAX
 from tallymq.txn.model.commands import LeasedRange
 
 RECEIVE_BYTES_MAX = 2 << 20
-"""Record bytes per receive, unless the first record is larger. Receipts and names add at most 1.5 MiB."""
+"""Record bytes per receive, unless the first record is larger. Receipts and names add at most 1.8 MiB."""
 EXTEND_MS_DEFAULT = 30_000
 POLL_WAIT_MS_MIN = 250
 """The shards' leaders must learn of a poll before they can send it the checks that are due."""
@@ -113,15 +113,20 @@ class SimpleBroker:
         *,
         request_id: str = "",
         check_after_ms: int = 0,
+        database: str = "",
     ) -> Prepared:
         """Store 1 to 1,000 messages over any topics as one transaction.
 
-        A retry with the same `request_id` returns the same transaction.
+        A retry with the same `request_id` returns the same transaction. Its checks repeat the id `database`.
         """
         check_name(producer_group, "producer_group")
         check_range(check_after_ms, CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX, "check_after_ms", zero=True)
+        if database:
+            check_database(database)
+            messages = [replace(each, database=database) for each in messages]
         with hints():
-            return await self._producer.prepare(principal, producer_group, messages, request_id, check_after_ms)
+            prepared = await self._producer.prepare(principal, producer_group, messages, request_id, check_after_ms)
+        return replace(prepared, database=database)
 
     async def prepare_reserved(
         self,

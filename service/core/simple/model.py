@@ -26,6 +26,10 @@ class Message(Struct, frozen=True):
     keys: Sequence[str] = ()
     """Search keys."""
     born_time_ms: int = 0
+    derived_from: str = ""
+    """If a handler publishes it: the incoming message's `cause`, a colon and a position."""
+    database: str = ""
+    """The id of its transaction's database. `SimpleBroker.prepare` validates and sets it."""
 
 
 class Extras(Struct, frozen=True):
@@ -55,6 +59,8 @@ class Prepared(Struct, frozen=True):
     message_ids: Sequence[str]
     duplicate: bool
     """Whether an earlier call with this request id had prepared it. It may be committed already."""
+    database: str = ""
+    """As in the request, which shows a client that this server knows the field."""
 
 
 class StoredMessage(Struct, frozen=True):
@@ -106,6 +112,8 @@ class Received(StoredMessage, frozen=True):
     """Not 0 if its sender ran again for a repair: the earliest time of a first copy."""
     suspect: bool = False
     """Whether an earlier lease ran out and was refunded, so that the message may be what kills its consumers."""
+    cause: str = ""
+    """For `derived_from` in the messages that its handler publishes. Empty without a group."""
 
 
 class Read(Struct, frozen=True):
@@ -128,3 +136,5 @@ class TransactionCheck(Struct, frozen=True):
     """Whether messages were left out, to keep the check below 4 MiB or because their shard is unavailable."""
     prepare_time_ms: int
     attempt: int
+    database: str = ""
+    """The id of the transaction's database. Empty if the producer named none."""

@@ -333,7 +333,13 @@ def _shareable(parts: list[Part], request: Request | None) -> EncodedBatch | Non
 
 
 def _request(request_id: str, group: str, messages: Sequence[Message], records: Sequence[bytes]) -> Request:
-    content = zip([message.topic for message in messages], map(messaging_pb2.Record.FromString, records), strict=True)
+    content = []
+    for message, encoded in zip(messages, records, strict=True):
+        record = messaging_pb2.Record.FromString(encoded)
+        if message.derived_from:
+            # The headers of a derived id come last. They depend on the time, and an older server leaves them out.
+            del record.headers[len(message.headers) :]
+        content.append((message.topic, record))
     return request_of(request_id, fingerprint(group, content))
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Container, Iterator, Sequence
 from itertools import accumulate
 
@@ -13,7 +14,8 @@ from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, ch
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
-from tallymq.proto.headers import RESERVED_HEADERS, first_copy_time_ms, inbox_id, outbox_id
+from tallymq.proto.derived_ids import REPEATED, cause_text, derivation_of
+from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, first_copy_time_ms, inbox_id, outbox_id
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
@@ -21,6 +23,9 @@ from tallymq.txn.messages.frame import DELIVERY_AHEAD_MS_MAX
 
 PLAIN_BYTES_MAX = 16 << 20
 """What the bodies of one reply may have once they are decompressed."""
+_DATABASE_ID = re.compile("(?!0{16})[0-9a-f]{32}")
+_STAMPABLE_BYTES_MAX = RECORD_BYTES_MAX - 8 - 18
+"""A library cannot name the database in a larger record: the batch's framing takes 8 bytes, and the name 18."""
 _COMPRESSIONS = {messaging_pb2.COMPRESSION_ZSTD: "zstd", messaging_pb2.COMPRESSION_LZ4: "lz4"}
 
 
@@ -29,9 +34,24 @@ def message_id(instance: int, sequence: int, position: int) -> str:
     return f"{instance:016x}{sequence:08x}{position:08x}"
 
 
+def check_database(database: str) -> None:
+    """Raise Refused unless this is the id of a database."""
+    if not _DATABASE_ID.fullmatch(database):
+        raise Refused(Error.MALFORMED_REQUEST, "database must be two XXH64 hashes, as 32 lower-case hex digits")
+
+
+def database_of(record: messaging_pb2.Record) -> str:
+    """Return the id of a half message's database, if any. It is all zeros if the record had no room for an id."""
+    if record.database or record.ByteSize() > _STAMPABLE_BYTES_MAX:
+        return f"{record.database:016x}{record.database_server:016x}"
+    return ""
+
+
 def encode_records(messages: Sequence[Message], now_ms: int) -> list[bytes]:
     """Validate the messages and return each as an encoded Record. Raises Refused, which names the message."""
     check_items(len(messages), 1, MESSAGES_MAX, "messages")
+    if len(messages) > 1:
+        _check_distinct_ids(messages)
     return _within_frame([_encode_nth(message, number, now_ms) for number, message in enumerate(messages)])
 
 
@@ -43,6 +63,14 @@ async def encode_many_records(messages: Sequence[Message], now_ms: int) -> list[
         records.append(_encode_nth(message, number, now_ms))
         await slices.pause()
     return _within_frame(records)
+
+
+def _check_distinct_ids(messages: Sequence[Message]) -> None:
+    first: dict[tuple[str, str, str], int] = {}
+    for number, each in enumerate(messages):
+        has_cause = each.derived_from and not each.derived_from.startswith(":")
+        if has_cause and first.setdefault((each.derived_from, each.topic, each.tag), number) != number:
+            raise Refused(Error.MALFORMED_REQUEST, f"messages[{number}] {REPEATED}")
 
 
 def _encode_nth(message: Message, number: int, now_ms: int) -> bytes:
@@ -83,8 +111,26 @@ def _encode(message: Message, now_ms: int) -> bytes:
             record.headers.add(name=name, value=value.encode())
     except ValueError:
         raise Refused(Error.MALFORMED_REQUEST, "the key, tag or a header is not valid Unicode") from None
+    if DERIVED_HEADER in message.headers and ":" in message.headers[DERIVED_HEADER]:
+        raise Refused(Error.MALFORMED_REQUEST, f"only the relay takes a cause in {DERIVED_HEADER}; use derived_from")
+    if message.derived_from:
+        _add_derived_id(message, record, now_ms)
+    if message.database:
+        record.database = int(message.database[:16], 16)
+        record.database_server = int(message.database[16:], 16)
     check_record(record)
     return record.SerializeToString()
+
+
+def _add_derived_id(message: Message, record: messaging_pb2.Record, now_ms: int) -> None:
+    try:
+        derivation = derivation_of(message.derived_from, "derived_from")
+    except ValueError as error:
+        raise Refused(Error.MALFORMED_REQUEST, str(error)) from None
+    if derivation is not None:
+        # The time binds the header to this record, so that a copy of the header on an equal message does not count.
+        record.born_time_ms = now_ms
+        derivation.add_headers(message.topic, record)
 
 
 def stored_message(
@@ -108,6 +154,12 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
         has_hidden = len(stored.headers) < len(record.headers)
         # A redrive overrides the header: that is how an operator releases a message.
         first_copy_ms = first_copy_time_ms(topic, record) if has_hidden and delivered.redrive is None else 0
+        own_id = inbox_id(identifier, epoch) if epoch else identifier
+        second_id = inbox_id(outbox_id(topic, record), epoch) if has_hidden else ""
+        repair_ms = first_copy_ms if delivered.redrive is None else delivered.redrive.repair_ms
+        if epoch > delivered.visible_time_ms:
+            # The message is replayed after the repair, so what its handler sends is new.
+            repair_ms = 0
         yield Received(
             **asdict(stored),
             receipt=tokens.receipt(group, topic, delivered.queue, delivered.lease, offset) if group else "",
@@ -118,13 +170,14 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             offset=offset,
             key_hash=xxhash.xxh64_hexdigest(record.key, 0) if is_ordered else "",
             fencing_token=delivered.lease if is_ordered else 0,
-            outbox_id=inbox_id(outbox_id(topic, record), epoch) if has_hidden else "",
+            outbox_id=second_id,
             replay_epoch=epoch,
             origin=delivered.origin,
-            inbox_id=inbox_id(identifier, epoch) if epoch else identifier,
+            inbox_id=own_id,
             priority=record.priority,
             first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
             suspect=delivered.suspect,
+            cause=cause_text(group, second_id or own_id, repair_ms) if group else "",
         )
 
 

@@ -18,7 +18,7 @@ from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple.model import StoredMessage, TransactionCheck
-from tallymq.service.core.simple.records import message_id, stored_message
+from tallymq.service.core.simple.records import database_of, message_id, stored_message
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.transactions.halves import Half
@@ -86,7 +86,7 @@ class TransactionReader:
         start = xxhash.xxh64_intdigest(b"", check.attempt) % len(bits)
         for bit in bits[start:] + bits[:start]:
             message, size = _message(half, bit, records[bit])
-            found.append((self._check(check, half, bit, [message], truncated=False), size))
+            found.append((self._check(check, half, bit, [message], database_of(records[bit]), truncated=False), size))
             await slices.pause()
         return found
 
@@ -95,19 +95,23 @@ class TransactionReader:
         readable = [half for half in halves if half and half.records]
         coordinator = readable[0]
         messages: list[StoredMessage] = []
-        total, slices = 0, TimeSlices(SLICE_S)
+        database = ""
+        total = 0
+        slices = TimeSlices(SLICE_S)
         for half in readable:
             for number, record in enumerate(messaging_pb2.RecordBatch.FromString(half.records).records):
+                if not messages:
+                    database = database_of(record)
                 message, size = _message(half, number, record)
                 if total + size > CHECK_BYTES_MAX:
-                    return self._check(check, coordinator, 0, messages, truncated=True), total
+                    return self._check(check, coordinator, 0, messages, database, truncated=True), total
                 messages.append(message)
                 total += size
                 await slices.pause()
-        return self._check(check, coordinator, 0, messages, truncated=len(readable) < len(halves)), total
+        return self._check(check, coordinator, 0, messages, database, truncated=len(readable) < len(halves)), total
 
     def _check(
-        self, check: Check, half: Half, bit: int, messages: list[StoredMessage], *, truncated: bool
+        self, check: Check, half: Half, bit: int, messages: list[StoredMessage], database: str, *, truncated: bool
     ) -> TransactionCheck:
         handle = Handle(check.shard, check.index, check.batch, bit, check.instance, check.sequence)
         return TransactionCheck(
@@ -118,6 +122,7 @@ class TransactionReader:
             truncated=truncated,
             prepare_time_ms=check.prepared_time_ms,
             attempt=check.attempt,
+            database=database,
         )
 
 

@@ -28,6 +28,7 @@ PUBLISH_HEADERS = {
     "Tallymq-Tag": "tag",
     "Tallymq-Delivery-Time-Ms": "delivery_time_ms",
     "Tallymq-Priority": "priority",
+    "Tallymq-Derived-From": "derived_from",
     IDEMPOTENCY_KEY: "request_id",
 }
 
@@ -35,6 +36,10 @@ Topic = Annotated[str, Meta(description="The topic's name.", examples=["orders"]
 Key = Annotated[str, Meta(description="One key always goes to one queue.")]
 DeliveryTime = Annotated[UInt63, Meta(description="Unix ms before which it is not delivered, at most 366 days ahead.")]
 Priority = Annotated[int, Meta(ge=0, le=9, description="On a topic with priorities, higher ones are delivered first.")]
+DerivedFrom = Annotated[
+    str, Meta(description="In a handler: the received `cause`, a colon, and a count from 1 for each topic and tag.")
+]
+SearchKeys = Annotated[list[str], Meta(description="Up to 16 search keys, such as an order number.")]
 RequestId = Annotated[str, Meta(description="A retry with the same value is stored once.")]
 StringForm = Annotated[
     str,
@@ -59,6 +64,8 @@ class NewMessage(Arguments):
     headers: dict[str, str] | None = None
     delivery_time_ms: DeliveryTime = 0
     priority: Priority = 0
+    derived_from: DerivedFrom = ""
+    keys: SearchKeys = msgspec.field(default_factory=list)
 
 
 class PublishParameters(Arguments):
@@ -73,6 +80,8 @@ class PublishParameters(Arguments):
     delivery_time_ms: DeliveryTime = 0
     priority: Priority = 0
     request_id: RequestId = ""
+    derived_from: DerivedFrom = ""
+    keys: SearchKeys = msgspec.field(default_factory=list)
 
 
 class Content(Struct, kw_only=True):
@@ -113,6 +122,7 @@ class ReceivedMessage(CheckedMessage):
     priority: int
     first_copy_time_ms: int
     suspect: bool
+    cause: str
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:
@@ -140,6 +150,8 @@ def from_request(request: web.Request, given: PublishParameters, body: bytes) ->
             headers | own,
             given.delivery_time_ms,
             given.priority,
+            given.keys,
+            derived_from=given.derived_from,
         )
         for own, data in events
     ]
@@ -205,7 +217,17 @@ def _from_json(given: NewMessage, place: str) -> Message:
             raise malformed(f"{place}.body_base64 is not base64") from None
     else:
         body = (given.body or "").encode()
-    return Message(given.topic, body, given.key, given.tag, headers, given.delivery_time_ms, given.priority)
+    return Message(
+        given.topic,
+        body,
+        given.key,
+        given.tag,
+        headers,
+        given.delivery_time_ms,
+        given.priority,
+        given.keys,
+        derived_from=given.derived_from,
+    )
 
 
 def _message_headers(request: web.Request, pairs: Sequence[str]) -> dict[str, str]:

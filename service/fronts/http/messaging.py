@@ -27,6 +27,7 @@ from tallymq.service.fronts.http.routes import IDEMPOTENCY_KEY, MESSAGES_BODY_BY
 
 ProducerGroup = Annotated[str, Meta(description="The group that is asked if no decision arrives.", examples=["shop"])]
 CheckAfter = Annotated[UInt32, Meta(description="Delay before the first check: 1,000 to 86,400,000; 0 = default.")]
+Database = Annotated[str, Meta(description="The id of the database that gets the marker row: 32 hex digits.")]
 Wait = Annotated[UInt32, Meta(description="How long to wait for the first result, up to 60,000.")]
 Count = Annotated[UInt32, Meta(description="The most to return, up to 1,000.")]
 Lease = Annotated[UInt32, Meta(description="Duration of the lease from now: 1,000 to 43,200,000; 0 = default.")]
@@ -62,6 +63,7 @@ class PrepareRequest(Arguments):
     messages: list[NewMessage]
     request_id: RequestId = ""
     check_after_ms: CheckAfter = 0
+    database: Database = ""
 
 
 class PrepareParameters(PublishParameters, kw_only=True):
@@ -69,6 +71,7 @@ class PrepareParameters(PublishParameters, kw_only=True):
 
     producer_group: ProducerGroup
     check_after_ms: CheckAfter = 0
+    database: Database = ""
 
 
 class TransactionParameter(Arguments):
@@ -95,6 +98,7 @@ class Check(Struct):
     truncated: bool
     prepare_time_ms: int
     attempt: int
+    database: Database
 
 
 class ChecksReply(Struct):
@@ -209,7 +213,12 @@ async def _prepare_message(call: Call) -> Prepared:
     given = call.parameters
     found = messages.from_request(call.request, given, call.body)
     return await call.core.simple.prepare(
-        call.principal, given.producer_group, found, request_id=given.request_id, check_after_ms=given.check_after_ms
+        call.principal,
+        given.producer_group,
+        found,
+        request_id=given.request_id,
+        check_after_ms=given.check_after_ms,
+        database=given.database,
     )
 
 
@@ -217,7 +226,12 @@ async def _prepare(call: Call) -> Prepared:
     given = call.body
     found = messages.from_json(given.messages)
     return await call.core.simple.prepare(
-        call.principal, given.producer_group, found, request_id=_request_id(call), check_after_ms=given.check_after_ms
+        call.principal,
+        given.producer_group,
+        found,
+        request_id=_request_id(call),
+        check_after_ms=given.check_after_ms,
+        database=given.database,
     )
 
 

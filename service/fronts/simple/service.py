@@ -70,6 +70,7 @@ class _Handlers:
             _messages(request.messages),
             request_id=request.request_id,
             check_after_ms=request.check_after_ms,
+            database=request.database,
         )
         return broker_pb2.PrepareTransactionReply(**asdict(prepared))
 
@@ -148,7 +149,17 @@ class _Handlers:
 def _messages(given: Sequence[broker_pb2.Message]) -> list[Message]:
     check_items(len(given), 1, MESSAGES_MAX, "messages")
     return [
-        Message(each.topic, each.body, each.key, each.tag, each.headers, each.delivery_time_ms, each.priority)
+        Message(
+            each.topic,
+            each.body,
+            each.key,
+            each.tag,
+            each.headers,
+            each.delivery_time_ms,
+            each.priority,
+            each.keys,
+            derived_from=each.derived_from,
+        )
         for each in given
     ]
 

@@ -58,3 +58,14 @@ async def test_with_manual_attempts_only_an_announced_suspect_is_charged(node, s
     assert await wait_for_dead_letters(node) == 1
     (again,) = await receive_all(stub, 1, **options)
     assert (again.id, again.suspect, again.attempt) == (waiting.id, True, 1)
+
+
+async def test_a_suspect_that_meets_an_outage_gets_its_begun_attempt_back(node, stub):
+    await allow_one_attempt(node)
+    await send(stub, message())
+    await receive(stub, refund_expired=True, lease_ms=1_000)
+    for _ in range(3):
+        (suspect,) = await receive_all(stub, 1, refund_expired=True, manual_attempts=True)
+        assert suspect.attempt == 1
+        await extend(stub, suspect, begin_attempt=True)
+        await release(stub, suspect)

@@ -157,3 +157,30 @@ async def test_a_stream_ends_when_its_node_drains(node, stub):
     await stream.initial_metadata()
     node.node.parts.data.draining.begun.set()
     assert await failure(stream.read()) == ("SHUTTING_DOWN", True)
+
+
+async def test_each_check_names_the_database_of_its_own_transaction(stub):
+    calls = [([message(key="k")], database) for database in ("", "f" * 32, "0" * 15 + "1" * 17)]
+    calls.append((keyed(20), "a" * 32))
+    prepared = await asyncio.gather(*(prepare(stub, *sent, database=database, **SOON) for sent, database in calls))
+    assert [each.database for each in prepared] == [database for _, database in calls]
+    wanted = {each.id: each.database for each in prepared}
+    wanted[(await prepare(stub, message(bytes(RECORD_BYTES_MAX - 20)), **SOON)).id] = "0" * 32
+    stream = checks(stub)
+    found = {}
+    while len(found) < len(wanted):
+        check = await stream.read()
+        found[check.id] = check.database
+    assert found == wanted
+    for database in ("bank", "F" * 32, "0" * 32):
+        assert await failure(prepare(stub, message(), database=database)) == ("MALFORMED_REQUEST", True)
+
+
+async def test_an_abandoned_prepare_is_rolled_back_through_its_request_id(node, stub):
+    await create_topic(node.admin, "ordered", ordered=True)
+    options = {"request_id": "r", "database": "f" * 32, "check_after_ms": 3_600_000}
+    abandoned = message("abandoned", "ordered", key="k", derived_from=f"shop:{'a' * 32}:0:1")
+    await prepare(stub, abandoned, **options)
+    await commit(stub, await prepare(stub, message("next", "ordered", key="k")))
+    await rollback(stub, await prepare(stub, abandoned, **options))
+    assert [each.body for each in await receive_all(stub, 1, "ordered")] == [b"next"]

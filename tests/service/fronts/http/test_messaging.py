@@ -204,3 +204,22 @@ async def test_receive_and_read_take_a_filter_and_read_continues_from_its_cursor
     second = await http.ok(read, json={"cursor": first["cursor"], "tags": "b"})
     assert [(each["messages"][0]["body"], each["more"]) for each in (first, second)] == [("1", True), ("3", False)]
     assert (await http.send(read, json={"cursor": cursor[1:]})).problem == (400, "ILLEGAL_CURSOR")
+
+
+async def test_a_handlers_message_has_one_id_in_every_form(http: Http) -> None:
+    await http.ok(PUBLISH, data=b"order")
+    (order,) = await http.receive()
+    derived_from = f"{order['cause']}:1"
+    await http.ok(f"{PUBLISH}?derived_from={derived_from}&keys=a&keys=b", data=b"1")
+    await http.ok(PUBLISH, data=b"2", headers={"Tallymq-Derived-From": derived_from})
+    await http.ok("POST /v1/messages", json={"messages": [{"topic": "orders", "derived_from": derived_from}]})
+    ids = [each["outbox_id"] for each in await http.receive("max_messages=5")]
+    assert ids == [ids[0]] * 3 != [""] * 3
+
+
+async def test_a_prepare_names_its_database_to_the_checks(http: Http) -> None:
+    fields = {"producer_group": "shop", "database": "a" * 32, "check_after_ms": 1_000}
+    bare = await http.ok("POST /v1/topics/orders/transactions", params=fields, data=b"1")
+    batch = await http.ok("POST /v1/transactions", json=fields | {"messages": [{"topic": "orders"}]})
+    (check,) = (await http.ok("POST /v1/producer-groups/shop/checks?wait_ms=30000"))["checks"]
+    assert [each["database"] for each in (bare, batch, check)] == ["a" * 32] * 3

@@ -1,0 +1,56 @@
+"""Derives the id of a message that a handler publishes, in the same way for the SDK, the simple API and the relay.
+
+A client without a library gets a *cause* with each message, as `group:id:repair time`. It appends a colon and a
+position, and passes the result to the broker or the relay as `derived_from`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tallymq.proto import messaging_pb2
+from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, derived_value
+
+_DERIVED_FROM = re.compile(
+    r"(?:(?P<group>[!-~]{1,255}):(?P<id>[0-9a-f]{32}):(?P<repair_ms>[0-9]{1,18}))?:(?P<position>[1-9][0-9]{0,8})"
+)
+REPEATED = "has the same cause and number as an earlier message with its topic and tag, so an inbox would skip it"
+
+
+class Derivation(NamedTuple):
+    """What goes into a derived id, besides the message's topic and tag."""
+
+    names: Sequence[str]
+    """The consumer group and the id of the incoming message."""
+    position: int
+    """Counts the handler's messages with one topic and tag from 1."""
+    repair_ms: int
+    """Not 0 if the handler runs for a repair. It is passed on beside the id."""
+
+    def add_headers(self, topic: str, record: messaging_pb2.Record) -> None:
+        """Give a record its id. The record's key, body and time must be final."""
+        # Clients of all versions must compute the same id from the same values.
+        named = json.dumps([*self.names, topic, record.tag, self.position])
+        identity = hashlib.sha256(named.encode()).hexdigest()[:32]
+        record.headers.add(name=DERIVED_HEADER, value=derived_value(identity, topic, record).encode())
+        if self.repair_ms:
+            record.headers.add(name=REPAIR_HEADER, value=b"%d" % self.repair_ms)
+
+
+def cause_text(group: str, identifier: str, repair_ms: int) -> str:
+    """Return the `cause` of a delivery. `identifier` is its outbox id, or else its inbox id."""
+    return f"{group}:{identifier}:{repair_ms}"
+
+
+def derivation_of(derived_from: str, field: str) -> Derivation | None:
+    """Parse a cause with a position. Return None if the cause is empty. Raises ValueError, which names `field`."""
+    found = _DERIVED_FROM.fullmatch(derived_from)
+    if found is None:
+        raise ValueError(f"{field} must be the cause of a received message, a colon, and a number from 1")
+    if found["group"] is None:
+        return None
+    return Derivation((found["group"], found["id"]), int(found["position"]), int(found["repair_ms"]))
