@@ -11,10 +11,18 @@ import pytest
 from tallymq._transport.dial import split_address
 
 
+class HangUp(Exception):
+    """Makes the proxy send a last reply to the client, and close the connection."""
+
+    def __init__(self, reply: bytes = b"") -> None:
+        self.reply = reply
+
+
 class TcpProxy:
     """Forwards a port of 127.0.0.1 to `targets` (host:port) in round-robin. `accepted` counts its connections.
 
-    `rewrite_reply` may change each chunk of bytes that a target sends.
+    `rewrite_reply` may change each chunk of bytes that a target sends. `intercept(connection, is_request, chunk)`
+    returns what to forward in either direction. It may block its connection, or raise HangUp.
     """
 
     def __init__(self, *targets: str, port: int = 0, rewrite_reply: Callable[[bytes], bytes] = bytes) -> None:
@@ -25,6 +33,7 @@ class TcpProxy:
         self.address = f"127.0.0.1:{self.port}"
         self.url = f"tally://{self.address}"
         self.accepted = 0
+        self.intercept: Callable[[int, bool, bytes], bytes] = lambda _connection, _is_request, chunk: chunk
         self._clients: list[socket.socket] = []
         self._forgotten = 0
         self._is_muted = False
@@ -82,6 +91,11 @@ class TcpProxy:
                 is_muted = self._is_muted
                 if number <= self._forgotten:
                     continue
+                try:
+                    data = self.intercept(number, end is near, data)
+                except HangUp as hang_up:
+                    near.sendall(hang_up.reply)
+                    return
                 if end is near:
                     if self._mute_after and self._mute_after in data:
                         self._is_muted = True

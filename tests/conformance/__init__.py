@@ -1,0 +1,1 @@
+"""The conformance suite for clients in any language. docs/conformance.md has its protocol."""

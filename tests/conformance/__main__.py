@@ -1,0 +1,44 @@
+"""Run the conformance suite on a client's program: see docs/conformance.md."""
+
+import argparse
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.conformance.database import DIALECTS
+from tests.conformance.program import ProgramError
+from tests.conformance.runner import SCENARIOS, run
+from tests.conftest import missing
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
+    parser.add_argument("--database", choices=DIALECTS, default="postgresql")
+    parser.add_argument("--only", action="append", metavar="TEXT", help="run the scenarios with this in their names")
+    parser.add_argument("command", nargs="+", help="the program and its arguments, after --")
+    options = parser.parse_args()
+    scenarios = [each for each in SCENARIOS if any(text in each.name for text in options.only or [""])]
+    if not scenarios:
+        parser.error("--only matches none of these:\n" + "\n".join(each.name for each in SCENARIOS))
+    if not shutil.which(options.command[0]):
+        parser.error(f"{options.command[0]} is not an executable program")
+    if reason := missing(DIALECTS[options.database].mark):
+        parser.error(f"the suite {reason}")
+
+    folder = Path(tempfile.mkdtemp(prefix="tallymq-conformance-"))
+    try:
+        verdicts = run(options.command, folder, options.database, scenarios)
+    except ProgramError as error:
+        print(f"{error}; see {folder}", file=sys.stderr)
+        return 1
+    failures = sum(verdict.result == "FAILED" for verdict in verdicts)
+    print(f"{failures} of {len(verdicts)} scenarios failed")
+    if failures:
+        return 1
+    shutil.rmtree(folder)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,111 @@
+"""The broker as the runner sees it: directly, and not through the client's proxy."""
+
+import json
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from tallymq import Retry, Tally
+from tallymq.admin import Transaction
+from tallymq.proto import broker_pb2, broker_pb2_grpc
+from tests.support.nodes import QUICK_CHECKS, Cluster
+from tests.support.ports import free_port
+from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import DEADLINE_S
+
+QUEUES = 2
+NEVER_MS = 3_600_000
+"""A lease or a delay that outlasts any scenario."""
+
+
+@dataclass(frozen=True)
+class ProxiedNode:
+    """A node that advertises its proxy's address, so that a client cannot go around the proxy."""
+
+    proxy: TcpProxy
+    tally: Tally
+    stub: broker_pb2_grpc.BrokerStub
+
+
+@contextmanager
+def proxied_node() -> Iterator[ProxiedNode]:
+    port = free_port()
+    settings = {"advertise": f"127.0.0.1:{port}", "shards": QUEUES, "orphan_after_ms": 500}
+    with ExitStack() as stack:
+        folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="tallymq-node-"))
+        cluster = stack.enter_context(Cluster.create(Path(folder), node_count=1, settings=settings))
+        (node,) = cluster.nodes
+        node.program = QUICK_CHECKS
+        cluster.start()
+        yield ProxiedNode(
+            proxy=stack.enter_context(TcpProxy(node.client_address, port=port)),
+            tally=stack.enter_context(Tally(cluster.url, forwarding="always", compression="zstd")),
+            stub=broker_pb2_grpc.BrokerStub(stack.enter_context(node.channel())),
+        )
+
+
+def label_of(message: broker_pb2.ReceivedMessage) -> str:
+    return json.loads(message.body)["label"]
+
+
+class Broker:
+    """A scenario's group and its two topics. The client consumes `incoming`, and publishes to `outgoing`."""
+
+    def __init__(self, node: ProxiedNode, group: str) -> None:
+        self.group = group
+        self.incoming = f"{group}-in"
+        self.outgoing = f"{group}-out"
+        self.tally = node.tally
+        self.admin = node.tally.admin
+        self.stub = node.stub
+        for topic in (self.incoming, self.outgoing):
+            self.admin.create_topic(topic, queues=QUEUES, order="key")
+        self.admin.create_group(group, topic=self.incoming)
+        self.allow_attempts(10)
+
+    def allow_attempts(self, count: int) -> None:
+        self.admin.update_group(self.group, topic=self.incoming, retry=Retry(count, "50ms..100ms"))
+
+    def send(self, *labels: str, key: str = "") -> None:
+        for label in labels:
+            self.tally.publish(self.incoming, {"label": label}, key=key or label)
+
+    def stored(self, topic: str) -> list[broker_pb2.ReceivedMessage]:
+        """Return the visible messages of a topic."""
+        request = broker_pb2.BroadcastRequest(topic=topic, start_at_earliest=True, max_messages=1_000, decompress=True)
+        messages = []
+        while True:
+            reply = self.stub.Read(request, timeout=DEADLINE_S)
+            messages += reply.messages
+            if not reply.more:
+                return messages
+            request.cursor = reply.cursor
+
+    def transactions(self, state: str) -> list[Transaction]:
+        listed = self.admin.list_transactions(producer_group=self.group, in_doubt=state == "in_doubt", limit=1_000)
+        return [each for each in listed.transactions if each.state == state]
+
+    def is_drained(self, topic: str) -> bool:
+        """Return whether each message of the topic is acknowledged or a dead letter."""
+        queues = [queue for queue in self.admin.describe_group(self.group).queues if queue.topic == topic]
+        return len(queues) == QUEUES and all(queue.ack_offset == queue.end_offset for queue in queues)
+
+    def dead_letters(self) -> dict[str, str]:
+        """Return the reason of each dead letter, by label."""
+        labels = {message.id: label_of(message) for message in self.stored(self.incoming)}
+        letters = self.admin.list_dead_letters(self.group, self.incoming)
+        return {labels[letter.message_id]: letter.reason for letter in letters}
+
+    def lease(self, wait_ms: int = 30_000) -> broker_pb2.ReceivedMessage | None:
+        """Take a message, as another consumer of the group."""
+        request = broker_pb2.ReceiveRequest(
+            topic=self.incoming, consumer_group=self.group, wait_ms=wait_ms, lease_ms=NEVER_MS, refund_expired=True
+        )
+        return next(iter(self.stub.Receive(request, timeout=DEADLINE_S).messages), None)
+
+    def abandon(self, *messages: broker_pb2.ReceivedMessage) -> None:
+        """Let leases expire, as if their consumer had died. The messages come again as suspects."""
+        request = broker_pb2.ExtendLeaseRequest(receipts=[message.receipt for message in messages], lease_ms=1_000)
+        self.stub.Extend(request, timeout=DEADLINE_S)

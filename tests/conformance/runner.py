@@ -1,0 +1,109 @@
+"""Plays the scenarios against a client's program, and gives the verdicts."""
+
+import time
+import traceback
+from collections import deque
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Literal
+
+from tests.conformance import receiving, sending
+from tests.conformance.broker import Broker, ProxiedNode, proxied_node
+from tests.conformance.database import DIALECTS, Database
+from tests.conformance.faults import Link
+from tests.conformance.program import Program, ProgramError
+from tests.conformance.rig import Rig, Scenario
+from tests.support.tcp_proxy import TcpProxy
+
+RULES = "docs/client-rules.md"
+SCENARIOS = [each for module in (sending, receiving) for each in vars(module).values() if isinstance(each, Scenario)]
+LANES = 3
+"""How many scenarios run at once, since they mostly wait. The scenarios of a lane share a node and a process."""
+
+
+@dataclass(frozen=True)
+class Verdict:
+    scenario: Scenario
+    result: Literal["passed", "skipped", "FAILED"]
+    log: Path
+    reason: str = ""
+
+    def __str__(self) -> str:
+        lines = [f"{self.result:7} {self.scenario.name}", self.reason]
+        if self.result == "FAILED":
+            lines += [f"rule: {RULES}#{self.scenario.rule}", f"log: {self.log}"]
+        return "\n        ".join(filter(None, lines))
+
+
+def assert_conforms(command: Sequence[str], folder: Path, database: str = "postgresql") -> None:
+    """Fail a test unless the program passes every scenario for which it has the features."""
+    failures = [verdict for verdict in run(command, folder, database) if verdict.result == "FAILED"]
+    assert not failures, "\n".join(f"{each}\n{each.log.read_text('utf-8')[-4_000:]}" for each in failures)
+
+
+def run(
+    command: Sequence[str], folder: Path, database: str = "postgresql", scenarios: Sequence[Scenario] = SCENARIOS
+) -> list[Verdict]:
+    """Print and return the verdicts, and leave the logs in `folder`. Raises ProgramError if there is no `hello`."""
+    dialect = DIALECTS[database]
+    waiting = deque(enumerate(scenarios))
+    verdicts = []
+
+    def run_lane() -> None:
+        program = Program(command, folder / "launch.log")
+        with ExitStack() as stack:
+            stack.callback(program.kill)
+            program.launch()
+            node = stack.enter_context(proxied_node())
+            for number, scenario in _taken_from(waiting):
+                program.log = folder / f"{scenario.name}.log"
+                began = time.monotonic()
+                with Database(dialect, server, f"bank{number}") as own, _rig(program, node, own) as rig:
+                    verdict = _play(scenario, rig)
+                verdicts.append(verdict)
+                print(f"{time.monotonic() - began:3.0f} s {verdict}", flush=True)
+
+    with dialect.server() as server, ThreadPoolExecutor(LANES) as threads:
+        try:
+            for lane in [threads.submit(run_lane) for _ in scenarios[:LANES]]:
+                lane.result()
+        finally:
+            waiting.clear()
+    return verdicts
+
+
+def _taken_from(waiting: deque[tuple[int, Scenario]]) -> Iterator[tuple[int, Scenario]]:
+    with suppress(IndexError):
+        while True:
+            yield waiting.popleft()
+
+
+@contextmanager
+def _rig(program: Program, node: ProxiedNode, database: Database) -> Iterator[Rig]:
+    with TcpProxy(f"127.0.0.1:{database.server.port}") as proxy:
+        rig = Rig(program, Broker(node, database.name), database, Link(node.proxy), Link(proxy))
+        try:
+            yield rig
+        finally:
+            rig.broker_link.heal()
+            rig.database_link.heal()
+
+
+def _play(scenario: Scenario, rig: Rig) -> Verdict:
+    program = rig.program
+    if scenario.feature in program.lacks:
+        return Verdict(scenario, "skipped", program.log, f"the client lacks `{scenario.feature}`")
+    try:
+        scenario.play(rig)
+        if rig.is_serving:
+            rig.stop()
+    except Exception as error:  # A faulty client can also break the runner's own calls, as with a garbled body.
+        program.kill()
+        with program.log.open("a", encoding="utf-8") as log:
+            traceback.print_exc(file=log)
+        is_expected = isinstance(error, AssertionError | TimeoutError | ProgramError)
+        return Verdict(scenario, "FAILED", program.log, str(error) if is_expected else repr(error))
+    return Verdict(scenario, "passed", program.log)
