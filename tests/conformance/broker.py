@@ -10,7 +10,7 @@ from pathlib import Path
 from tallymq import Retry, Tally
 from tallymq.admin import Transaction
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.support.nodes import QUICK_CHECKS, Cluster
+from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import DEADLINE_S
@@ -37,7 +37,7 @@ def proxied_node() -> Iterator[ProxiedNode]:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="tallymq-node-"))
         cluster = stack.enter_context(Cluster.create(Path(folder), node_count=1, settings=settings))
         (node,) = cluster.nodes
-        node.program = QUICK_CHECKS
+        node.program = ("-P", str(Path(__file__).with_name("node_program.py")))
         cluster.start()
         yield ProxiedNode(
             proxy=stack.enter_context(TcpProxy(node.client_address, port=port)),
@@ -94,9 +94,8 @@ class Broker:
 
     def dead_letters(self) -> dict[str, str]:
         """Return the reason of each dead letter, by label."""
-        labels = {message.id: label_of(message) for message in self.stored(self.incoming)}
         letters = self.admin.list_dead_letters(self.group, self.incoming)
-        return {labels[letter.message_id]: letter.reason for letter in letters}
+        return {letter.message.json()["label"]: letter.reason for letter in letters}
 
     def lease(self, wait_ms: int = 30_000) -> broker_pb2.ReceivedMessage | None:
         """Take a message, as another consumer of the group."""

@@ -70,7 +70,8 @@ class FaultyClient:
                 event = {"event": "handling", "id": next(handler_ids), "attempt": message.attempt}
                 try:
                     await self.transact(event | json.loads(message.body), message)
-                except Exception:  # It treats an outage and a rejection as ordinary failures.
+                except Exception:  # noqa: BLE001
+                    # It treats an outage and a rejection as ordinary failures.
                     await self._broker.Nack(broker_pb2.NackRequest(receipts=[message.receipt]))
                 else:
                     await self._broker.Ack(broker_pb2.AckRequest(receipts=[message.receipt]))

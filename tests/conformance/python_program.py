@@ -52,7 +52,7 @@ async def obey(first_event: Command, pool: Any, db: Any, publish: Publish) -> No
     while (command := await queue.get())["command"] in {"sql", "pool_sql", "publish"}:
         try:
             await run_step(command, pool, db, publish)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - the runner judges it
             last_error = error
             emit("ready", id=command["id"], error=repr(error))
         else:
@@ -102,7 +102,7 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Callable[[s
 async def report(identifier: str, transaction: Awaitable[None]) -> None:
     try:
         await transaction
-    except (Exception, asyncio.CancelledError) as error:
+    except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the runner judges it
         is_definite = error.definite if isinstance(error, TallyError) else isinstance(error, RuntimeError)
         emit("ended", id=identifier, outcome="failed" if is_definite else "unknown", error=repr(error))
     else:

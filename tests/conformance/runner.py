@@ -100,7 +100,7 @@ def _play(scenario: Scenario, rig: Rig) -> Verdict:
         scenario.play(rig)
         if rig.is_serving:
             rig.stop()
-    except Exception as error:  # A faulty client can also break the runner's own calls, as with a garbled body.
+    except Exception as error:  # noqa: BLE001 - a faulty client can also break the runner's own calls
         program.kill()
         with program.log.open("a", encoding="utf-8") as log:
             traceback.print_exc(file=log)
