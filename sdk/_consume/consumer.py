@@ -21,6 +21,7 @@ from tallymq._consume.handlers import ConsumerSpec, Outcome, Worker, describe_er
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlone
 from tallymq._consume.isolation import Isolation, Slot
 from tallymq._consume.leases import Nack, cut_reason
+from tallymq._consume.pool_share import PoolShare
 from tallymq._consume.received import Work
 from tallymq._db.tables import probe
 from tallymq._produce.engine import Engine
@@ -42,7 +43,7 @@ class Consumer:
 
     streams = 1
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation) -> None:
+    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation, share: PoolShare | None) -> None:
         self._cluster = cluster = engine.cluster
         self._spec = spec
         self._isolation = isolation
@@ -54,7 +55,7 @@ class Consumer:
         self._tasks: list[asyncio.Task[None]] = []
         self._closing = False
         self._slow_warning_time = 0.0
-        self._outage = InboxOutage(spec)
+        self._outage = InboxOutage(spec, share)
         self._groups = GroupCommit(spec)
         self._failures = FinalFailures(engine, spec)
         self._busy = 0

@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from tallymq._base.backoff import backoff_s
 from tallymq._base.mailbox import CanWait
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
+from tallymq._consume.pool_share import PoolShare
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.horizon import Pruned
 from tallymq._inbox.inbox import ConnectionLost, SendFailed
@@ -61,8 +62,9 @@ class InboxOutage:
     Each worker probes the database over its own connection, so a worker that hangs blocks no other worker.
     """
 
-    def __init__(self, spec: ConsumerSpec) -> None:
+    def __init__(self, spec: ConsumerSpec, share: PoolShare | None) -> None:
         self._spec = spec
+        self._share = share
         self._waiting = 0
         self._warn_time = 0.0
         self._closing = asyncio.Event()
@@ -84,7 +86,7 @@ class InboxOutage:
         refused = retries = 0
         while True:
             try:
-                is_new = await worker.handle(messages, can_wait)
+                is_new = await self._call(worker, messages, can_wait)
             except (SplitBatch, StaleAttempt, Pruned):
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
@@ -107,6 +109,13 @@ class InboxOutage:
                 await self._pause(retries - 1, is_lost)
             retries += 1
             await self._wait(worker, messages[0], is_lost)
+
+    async def _call(self, worker: Worker, messages: Sequence[Message], can_wait: CanWait | None) -> bool:
+        if self._share is None or (permits := self._share.permits()) is None:
+            return await worker.handle(messages, can_wait)
+        async with permits:
+            # Without `can_wait`, because another worker waits for the loop to notice the call's end.
+            return await worker.handle(messages)
 
     def _count_loss(self, messages: Sequence[Message], error: ConnectionLost) -> bool:
         """Count a lost connection for each message, and return whether any has now become a suspect.
