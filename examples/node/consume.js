@@ -1,4 +1,4 @@
-// Receives messages so that each uses attempts only for its own failures. See docs/guides/receiving-contract.md.
+// Receives messages so that each uses attempts only for its own failures. See docs/guides/other-languages.md.
 import { ConnectionLost, call } from "./connections.js";
 
 const LEASE_MS = Number(process.env.LEASE_MS ?? 30_000);

@@ -1,4 +1,4 @@
-// Follows docs/guides/receiving-contract.md. It suits any application.
+// Follows docs/guides/other-languages.md. It suits any application.
 import { pool, transaction } from "./connections.js";
 import { Rejected, Unavailable, bodyOf, consumeOne } from "./consume.js";
 

@@ -1,4 +1,4 @@
-"""The Java and Node.js receivers conform to docs/guides/receiving-contract.md."""
+"""The Java and Node.js receivers conform to docs/guides/other-languages.md."""
 
 import signal
 from contextlib import ExitStack

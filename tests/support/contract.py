@@ -1,13 +1,12 @@
-"""The SQL statements of docs/guides/other-languages.md and receiving-contract.md."""
+"""The SQL statements of docs/guides/other-languages.md."""
 
 import re
 from pathlib import Path
 
 import psycopg
 
-GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
-PAGES = "".join((GUIDES / name).read_text("utf-8") for name in ("other-languages.md", "receiving-contract.md"))
-STATEMENTS = dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)\n```", PAGES, re.DOTALL))
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "other-languages.md"
+STATEMENTS = dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)\n```", PAGE.read_text("utf-8"), re.DOTALL))
 
 
 def run(connection: psycopg.Connection, name: str, *values: object) -> psycopg.RawCursor:

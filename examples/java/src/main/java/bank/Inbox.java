@@ -19,7 +19,7 @@ import tallymq.v1.ReceiveRequest;
 import tallymq.v1.ReceivedMessage;
 import tallymq.v1.ReleaseLeaseRequest;
 
-/** Follows docs/guides/receiving-contract.md. It suits any application that handles one message at a time. */
+/** Follows docs/guides/other-languages.md. It suits any application that handles one message at a time. */
 record Inbox(BrokerBlockingStub broker, Database database, String topic, String group, Handler handler) {
   private static final String INSERT_INBOX = """
       INSERT INTO tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms)
