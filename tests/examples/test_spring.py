@@ -17,11 +17,23 @@ from tests.support.ports import free_port
 from tests.support.programs import program_path
 from tests.support.servers import Postgres
 from tests.support.tcp_proxy import TcpProxy
-from tests.support.toolchains import EXAMPLES, QUICK_JVM, compile_maven
+from tests.support.toolchains import EXAMPLES, QUICK_JVM, compile_maven, run
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.soak, pytest.mark.needs_java, pytest.mark.needs_postgres]
 WAIT_S = 240
+CHECKOUT = """package bank;
+@org.springframework.web.bind.annotation.RestController
+class Checkout {
+  @org.springframework.beans.factory.annotation.Autowired Sender sender;
+
+  @org.springframework.transaction.annotation.Transactional
+  @org.springframework.web.bind.annotation.PostMapping("/checkout")
+  public void pay() {
+    sender.send("lilei", "hanmeimei", 100);
+    throw new IllegalStateException("out of stock");
+  }
+}"""
 
 
 class Bank:
@@ -29,6 +41,9 @@ class Bank:
 
     def __init__(self, folder, stack, *, is_proxied=False):
         classes = compile_maven(EXAMPLES / "spring")
+        (folder / "Checkout.java").write_text(CHECKOUT, "utf-8")
+        run(folder, "javac", "-proc:none", "-cp", classes, "-d", "classes", "Checkout.java")
+        classes += f":{folder}/classes"
         port = free_port()
         settings = {"node_count": 1, "advertise_rocketmq_remoting": f"127.0.0.1:{port}"} if is_proxied else {}
         self.cluster, endpoints = stack.enter_context(remoting_cluster(folder / "nodes", **settings))
@@ -54,11 +69,11 @@ class Bank:
         ended = wait_for("the bank", lambda: re.search("Started Bank|run failed", self.program.output), WAIT_S)
         assert ended[0] == "Started Bank", self.program.output
 
-    def send(self, amount, to="hanmeimei"):
+    def send(self, amount, to="hanmeimei", path="transfers"):
         """Return the reply, or None if the transfer was not sent."""
         form = f"from=lilei&to={to}&amount={amount}".encode()
         try:
-            reply = urllib.request.urlopen(f"http://127.0.0.1:{self._port}/transfers", form, WAIT_S)
+            reply = urllib.request.urlopen(f"http://127.0.0.1:{self._port}/{path}", form, WAIT_S)
         except urllib.error.HTTPError as error:
             reply = error
         with reply:
@@ -102,6 +117,13 @@ def test_a_transfer_arrives_after_a_failed_attempt_and_an_overdraft_is_rolled_ba
     bank.program.wait_to_print("there is no account late")
     bank.db.execute("INSERT INTO account VALUES ('late', 0)")
     assert bank.settled_balances() == {"lilei": 900, "hanmeimei": 1000, "late": 100}
+
+
+def test_a_caller_with_an_open_transaction_is_refused_and_creates_no_money(bank):
+    assert bank.transfer(1).startswith("committed")
+    bank.send(100, path="checkout")
+    assert bank.settled_balances() == {"lilei": 999, "hanmeimei": 1001}
+    assert "nothing was sent: a transaction is open" in bank.program.output
 
 
 @pytest.mark.parametrize(("lock", "moved"), [(BEFORE_THE_UPDATE, 0), (IN_THE_COMMIT, 100)], ids=["before", "in commit"])

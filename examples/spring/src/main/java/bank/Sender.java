@@ -7,6 +7,7 @@ import org.springframework.http.HttpStatus;
 import org.springframework.http.ResponseEntity;
 import org.springframework.messaging.MessagingException;
 import org.springframework.messaging.support.MessageBuilder;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.web.bind.annotation.ExceptionHandler;
 import org.springframework.web.bind.annotation.PostMapping;
 import org.springframework.web.bind.annotation.RequestParam;
@@ -23,6 +24,10 @@ class Sender {
 
   @PostMapping("/transfers")
   ResponseEntity<String> send(@RequestParam String from, @RequestParam String to, @RequestParam long amount) {
+    // The debit would join the caller's transaction, which could roll back after the message is committed.
+    if (TransactionSynchronizationManager.isActualTransactionActive()) {
+      throw new IllegalStateException("nothing was sent: a transaction is open. Move its work into Debits.debit");
+    }
     if (amount <= 0) {
       return ResponseEntity.badRequest().body("the amount must be positive\n");
     }
