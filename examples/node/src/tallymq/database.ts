@@ -1,0 +1,67 @@
+// Database transactions, with pg or with an ORM.
+import pg from "pg";
+import { ConnectionLost, OutcomeUnknown } from "./errors.js";
+import { Scope, scopes } from "./pool.js";
+
+/** Runs a statement in a transaction, and returns its rows. */
+export type Sql = <Row>(text: string, ...values: unknown[]) => Promise<Row[]>;
+/** Runs work in a transaction at READ COMMITTED, and commits unless it throws. The application gets the `db`. */
+export type Database<Db> = <T>(work: (db: Db, sql: Sql) => Promise<T>) => Promise<T>;
+
+// COMMIT evaluates this cursor, and so fails until it is closed. CLOSE fails in an aborted or a new transaction.
+const FORBID_COMMIT = `DECLARE tallymq_open CURSOR WITH HOLD FOR SELECT current_setting('only TallyMQ may commit')`;
+const ALLOW_COMMIT = `CLOSE tallymq_open`;
+const CERTAIN_FAILURE = /^(23|40(?!003))/; // Only these SQLSTATEs prove that COMMIT had no effect.
+
+const fails = (step: Promise<unknown>) => step.then(() => false).catch(() => true);
+
+export function postgres(pool: pg.Pool): Database<pg.PoolClient> {
+  return async (work) => {
+    const client = await pool.connect();
+    try {
+      await client.query("BEGIN ISOLATION LEVEL READ COMMITTED");
+      const result = await work(client, async (text, ...values) => (await client.query(text, values)).rows);
+      await client.query("COMMIT");
+      client.release();
+      return result;
+    } catch (error) {
+      client.release(await fails(client.query("ROLLBACK")));
+      throw error;
+    }
+  };
+}
+
+/** Runs a transaction, and tells ConnectionLost and OutcomeUnknown from other errors. */
+export async function transact<Db, T>(database: Database<Db>, work: (db: Db, sql: Sql) => Promise<T>): Promise<T> {
+  let isCommitting = false;
+  return database(async (db, sql) => {
+    try {
+      const result = await work(db, sql);
+      isCommitting = true;
+      return result;
+    } catch (cause) {
+      const isLost = await fails(sql("ROLLBACK AND CHAIN"));
+      throw isLost ? new ConnectionLost("the transaction was lost", { cause }) : cause;
+    }
+  }).catch((cause) => {
+    const isCertain = !isCommitting || (cause instanceof pg.DatabaseError && CERTAIN_FAILURE.test(cause.code ?? ""));
+    throw isCertain ? cause : new OutcomeUnknown("the transaction may have committed", { cause });
+  });
+}
+
+/** Runs the application's code, and throws unless it has stayed in the transaction and left it intact. */
+export async function confine<T>(sql: Sql, code: (scope: Scope) => Promise<T>): Promise<T> {
+  const scope = new Scope();
+  try {
+    const result = await scopes.run(scope, async () => {
+      await sql(FORBID_COMMIT);
+      if (!scope.usesPool) scope.refuse("the database must use the pool from createPool");
+      return await code(scope);
+    });
+    await sql(ALLOW_COMMIT);
+    if (scope.refusal) throw scope.refusal;
+    return result;
+  } finally {
+    scope.isOpen = false;
+  }
+}
