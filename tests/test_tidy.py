@@ -17,11 +17,11 @@ OTHERS = ("tests", "examples", "benchmarks")
 FUNCTION_LINES_MAX = 70
 TEXT_COLUMNS_MAX = 120
 GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
-BUILT = {"__pycache__", "node_modules", "tallymqv1", "target"}
+BUILT = {"__pycache__", "dist", "generated", "node_modules", "tallymqv1", "target"}
 # The literals are split so that this file does not match the pattern.
 UNFINISHED = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X|HA" r"CK)\b|NotImplemented" r"Error")
 MACHINE_PATHS = re.compile(r"(?<![\w.<])/(work|home/\w+|root|Users/\w+)/")
-DOCUMENTS = (".md", ".py", ".toml", ".proto", ".go", ".txt", ".sh", ".service", ".sql", ".json", ".java", ".js")
+DOCUMENTS = (".md", ".py", ".toml", ".proto", ".go", ".txt", ".sh", ".service", ".sql", ".json", ".java", ".js", ".ts")
 
 
 def files(*folders: str, suffixes: tuple[str, ...] = (".py",)) -> Iterator[Path]:

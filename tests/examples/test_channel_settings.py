@@ -26,7 +26,7 @@ from tests.support.toolchains import EXAMPLES, ROOT
 SAMPLES = {
     "go": ROOT / "tests/proto/go/channel/main.go",
     "java": EXAMPLES / "java/src/main/java/bank/Nodes.java",
-    "js": EXAMPLES / "node/connections.js",
+    "js": EXAMPLES / "node/src/tallymq/broker.ts",
 }
 QUIET_S = 55
 """Five pings. A server that finds them too frequent closes the connection at the fourth."""
@@ -44,7 +44,8 @@ public class Probe {
     }
   }
 }"""
-NODE = f"""import {{ broker }} from "{SAMPLES["js"]}";
+NODE = f"""import {{ BrokerConnection }} from "{EXAMPLES}/node/dist/src/tallymq/broker.js";
+const broker = new BrokerConnection().client;
 for (;; await new Promise((resolve) => setTimeout(resolve, 1000))) {{
   try {{
     for await (const check of broker.checks({{ producerGroup: "node" }})) console.log(check.id);
@@ -80,7 +81,7 @@ def build_clients(folder):
     classes = toolchains.compile_maven(EXAMPLES / "java")
     (folder / "Probe.java").write_text(JAVA, "utf-8")
     toolchains.run(folder, "javac", "-cp", classes, "-d", ".", "Probe.java")
-    toolchains.install_npm(EXAMPLES / "node")
+    toolchains.build_node()
     return {
         "go": [folder / "channel"],
         "java": [program_path("java"), *toolchains.QUICK_JVM, "-cp", f"{classes}:{folder}", "bank.Probe"],

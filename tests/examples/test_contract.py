@@ -1,4 +1,4 @@
-"""The SQL of the sending and receiving contracts is what the examples run, and it agrees with the SDK's cleanup."""
+"""The SQL of the sending and receiving contracts is what the example runs, and it agrees with the SDK's cleanup."""
 
 import re
 
@@ -7,24 +7,25 @@ import pytest
 from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._inbox.sql import key_locks
-from tallymq._transactions.markers import FENCE_KEPT_MS
 from tallymq.databases import schema
 from tests.support import contract
 from tests.support.servers import Postgres
-from tests.support.toolchains import EXAMPLES
+from tests.support.toolchains import NODE_EXAMPLE, ROOT
 
 HOUR_MS = 3_600_000
 
 
-@pytest.mark.parametrize(("sources", "quote"), [("java/src/main/java/bank/*.java", '"""'), ("node/*.js", "`")])
-def test_an_example_runs_the_statements_of_the_page_and_no_others(sources, quote):
-    code = "".join(path.read_text("utf-8") for path in EXAMPLES.glob(sources) if path.name != "saga.js")
-    found = [text for text in code.split(quote)[1::2] if "tallymq_" in text or "lock_timeout" in text]
-    wanted = [sql for name, sql in contract.STATEMENTS.items() if name != "delete_old_fences"]
-    if "java" in sources:
-        wanted = [re.sub(r"\$\d", "?", sql) for sql in wanted]
-    assert len(wanted) == 11
-    assert sorted(sql.split() for sql in found) == sorted(sql.split() for sql in wanted)
+def test_the_example_runs_the_statements_of_the_manual_and_no_others():
+    code = "".join(path.read_text("utf-8") for path in NODE_EXAMPLE.glob("src/tallymq/*.ts"))
+    found = {name.lower(): sql.split() for name, sql in re.findall(r"const ([A-Z_]+) = `(.*?)`", code, re.DOTALL)}
+    wanted = contract.STATEMENTS | contract.statements_of(ROOT / "docs/table-sql.md")
+    assert found == {name: sql.split() for name, sql in wanted.items()}
+
+
+def test_the_guide_shows_the_examples_code():
+    blocks = re.findall(r"```ts\n(.*?)```", contract.PAGE.read_text("utf-8"), re.DOTALL)
+    for block, source in zip(blocks, ("src/bank.ts", "orms/drizzle.ts", "orms/prisma.ts"), strict=True):
+        assert block in (NODE_EXAMPLE / source).read_text("utf-8")
 
 
 @pytest.fixture(scope="module")
@@ -33,18 +34,6 @@ def db():
         for sql in schema.statements("postgresql"):
             connection.execute(sql)
         yield connection
-
-
-@pytest.mark.needs_postgres
-def test_only_fences_that_the_sdk_would_delete_are_deleted(db):
-    old_marker, old_fence, young_fence = (digit * 32 for digit in "123")
-    contract.run(db, "insert_marker", old_marker)
-    contract.run(db, "insert_fence", old_fence)
-    db.execute("UPDATE tallymq_txn SET created_ms = created_ms - %s", [2 * HOUR_MS])
-    contract.run(db, "insert_fence", young_fence)
-    db.execute("UPDATE tallymq_txn SET created_ms = created_ms - %s", [FENCE_KEPT_MS - HOUR_MS])
-    contract.run(db, "delete_old_fences")
-    assert db.execute("SELECT txn_id FROM tallymq_txn ORDER BY 1").fetchall() == [(old_marker,), (young_fence,)]
 
 
 @pytest.mark.needs_postgres

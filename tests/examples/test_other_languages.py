@@ -1,9 +1,9 @@
-"""The Java and Node.js examples keep the contract, on PostgreSQL and three nodes behind a round-robin proxy."""
+"""What the conformance suite leaves out: the Node.js bank behind a proxy, beside Python, and with its ORMs."""
 
 import os
 import subprocess
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -18,16 +18,14 @@ from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, admin_pb2, admin_pb2_g
 from tests.support import toolchains
 from tests.support.haproxy import round_robin
 from tests.support.nodes import Cluster
+from tests.support.replicas import PostgresPair
 from tests.support.servers import Postgres
+from tests.support.toolchains import NODE_EXAMPLE
 from tests.support.waiting import wait_for
 from tests.workloads.transaction_states import is_anything_in_doubt
 
-pytestmark = [pytest.mark.needs_postgres, pytest.mark.needs_haproxy]
+pytestmark = [pytest.mark.needs_postgres, pytest.mark.needs_haproxy, pytest.mark.needs_npm]
 
-LANGUAGES = [
-    pytest.param(toolchains.build_java, id="java", marks=[pytest.mark.needs_java, pytest.mark.soak]),
-    pytest.param(toolchains.build_node, id="node", marks=pytest.mark.needs_npm),
-]
 RUN_S = 120
 # A transaction that has changed an account waits inside its COMMIT while a test holds the advisory lock.
 COMMIT_GATE = """
@@ -47,7 +45,7 @@ def administer(cluster, method, request):
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    settings = {"check_after_ms": 1000, "orphan_after_ms": 500, "balance_interval_ms": 500}
+    settings = {"check_after_ms": 3000, "orphan_after_ms": 500, "balance_interval_ms": 500}
     with Cluster.create(tmp_path_factory.mktemp("nodes"), settings=settings) as made:
         made.start()
         made.wait_balanced()
@@ -67,11 +65,6 @@ def proxy(cluster, tmp_path_factory):
 def postgres():
     with Postgres() as server:
         yield server
-
-
-@pytest.fixture(scope="module", params=LANGUAGES)
-def command(request, tmp_path_factory):
-    return request.param(tmp_path_factory.mktemp("build"))
 
 
 class Program:
@@ -94,25 +87,26 @@ class Program:
 
 
 class Bank:
-    """Runs one language's example and inspects its database."""
+    """Runs the example and inspects its database."""
 
-    def __init__(self, command, cluster, address, postgres, folder, stack):
-        self._command, self._cluster, self._postgres = command, cluster, postgres
-        self._folder, self._stack = folder, stack
-        self._environment = os.environ | {
-            "TALLYMQ_SERVER": address,
-            "DATABASE_URL": postgres.url,
-            "LEASE_MS": "2000",
-            "JDBC_URL": f"jdbc:postgresql://127.0.0.1:{postgres.port}/postgres?user=bank",
-        }
+    def __init__(self, cluster, address, postgres, folder, stack):
+        self._cluster = cluster
+        self._postgres = postgres
+        self._folder = folder
+        self._stack = stack
+        self._environment = os.environ | {"TALLYMQ_SERVER": address, "DATABASE_URL": postgres.url}
         self.db = stack.enter_context(postgres.connect())
+        self.db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        accounts = (toolchains.EXAMPLES / "accounts.sql").read_text("utf-8")
+        for sql in (*schema.statements("postgresql"), accounts, COMMIT_GATE):
+            self.db.execute(sql)
         self.programs = []
 
     def start(self, *arguments: str, **variables: str) -> Program:
         output = self._folder / f"{len(self.programs)}-{arguments[0]}.txt"
         with output.open("wb") as file:
             process = subprocess.Popen(
-                [*self._command, *arguments],
+                [*toolchains.build_node(), *arguments],
                 env=self._environment | variables,
                 stdin=subprocess.DEVNULL,
                 stdout=file,
@@ -132,15 +126,12 @@ class Bank:
     def column(self, sql: str) -> list:
         return [row[0] for row in self.db.execute(sql)]
 
-    @contextmanager
-    def holding(self, lock: str) -> Iterator[None]:
+    def send_and_die_in_the_commit(self, amount: int) -> None:
         with self._postgres.connect() as connection, connection.transaction():
-            connection.execute(lock)
-            yield
-
-    def wait_for_blocked(self, count: int = 1) -> None:
-        blocked = "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock'"
-        wait_for(f"{count} blocked transactions", lambda: len(self.column(blocked)) == count)
+            connection.execute(IN_THE_COMMIT)
+            sender = self.send(amount)
+            wait_for("the COMMIT", lambda: self.column("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'advisory'"))
+            sender.kill()
 
     def is_in_doubt(self) -> bool:
         return is_anything_in_doubt(self._cluster)
@@ -160,19 +151,15 @@ class Bank:
 
 
 @pytest.fixture
-def bank(command, cluster, proxy, postgres, tmp_path):
+def bank(cluster, proxy, postgres, tmp_path):
     with ExitStack() as stack:
-        made = Bank(command, cluster, proxy.address, postgres, tmp_path, stack)
-        made.db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
-        accounts = (toolchains.EXAMPLES / "accounts.sql").read_text("utf-8")
-        for sql in (*schema.statements("postgresql"), accounts, COMMIT_GATE):
-            made.db.execute(sql)
+        made = Bank(cluster, proxy.address, postgres, tmp_path, stack)
         yield made
         for program in made.programs:
             print(program.process.args[-4:], program.output, sep="\n")
 
 
-def test_a_transfer_arrives_after_a_failed_attempt_and_an_overdraft_is_rolled_back_without_a_check(bank):
+def test_a_transfer_arrives_after_a_failed_attempt_and_an_overdraft_is_rolled_back(bank):
     bank.db.execute("DELETE FROM account WHERE id = 'hanmeimei'")
     sent, overdraft = bank.send(100), bank.send(5000)
     bank.start("receive")
@@ -180,61 +167,40 @@ def test_a_transfer_arrives_after_a_failed_attempt_and_an_overdraft_is_rolled_ba
     wait_for("the failed attempt's fencing token", lambda: bank.column("SELECT token FROM tallymq_turn"))
     bank.db.execute("INSERT INTO account VALUES ('hanmeimei', 1000)")
     bank.expect_in_the_end(900, 1100)
-    assert bank.column("SELECT 'sent ' || message_id FROM tallymq_inbox") == sent.output.splitlines()
-    assert bank.column("SELECT state FROM tallymq_txn") == []
+    assert schema.COMMITTED not in bank.column("SELECT state FROM tallymq_txn")
 
 
-def test_a_check_rolls_back_a_sender_that_died_before_its_commit_and_fences_a_slow_one(bank):
-    with bank.holding(BEFORE_THE_UPDATE):
-        dead, slow = bank.send(1), bank.send(20)
-        bank.wait_for_blocked(2)
-        dead.kill()
-        bank.start("check")
-        bank.wait_until_decided()
-    bank.start("receive")
-    assert slow.process.wait(RUN_S) == 1
-    assert "tallymq_txn_pkey" in slow.output
-    bank.expect_in_the_end(1000, 1000)
-    assert bank.column("SELECT state FROM tallymq_txn") == [schema.ABORTED] * 2
+def test_the_example_is_linted_and_its_lock_file_names_no_registry():
+    toolchains.build_node()
+    toolchains.run(NODE_EXAMPLE, "npm", "run", "lint")
+    assert '"resolved"' not in (NODE_EXAMPLE / "package-lock.json").read_text("utf-8")
 
 
-def test_a_check_waits_for_a_running_commit_and_commits_for_a_sender_that_died_after_it(bank):
-    with bank.holding(IN_THE_COMMIT):
-        dead = bank.send(100)
-        bank.wait_for_blocked()
-        dead.kill()
-        checker = bank.start("check")
-        bank.start("receive")
-        checker.wait_to_print("lock timeout")
-        assert bank.is_in_doubt()
-    bank.expect_in_the_end(900, 1100)
-    wait_for("the marker's deletion", lambda: schema.COMMITTED not in bank.column("SELECT state FROM tallymq_txn"))
-
-
-def test_a_redelivery_after_the_receiver_died_in_its_commit_changes_nothing(bank):
-    assert bank.send(100).process.wait(RUN_S) == 0
-    with bank.holding(IN_THE_COMMIT):
-        dead = bank.start("receive")
-        bank.wait_for_blocked()
-        dead.kill()
-    bank.start("receive").wait_to_print("duplicate")
-    bank.expect_in_the_end(900, 1100)
+def test_drizzle_and_prisma_work_and_cannot_leave_the_transaction(bank, cluster, postgres):
+    toolchains.build_node()
+    toolchains.build_node("build:orms")
+    cluster.create_topic("credits")
+    quick = admin_pb2.GroupSettings(backoff_ms_min=10, backoff_ms_max=10)
+    administer(cluster, "PutGroup", admin_pb2.PutGroupRequest(name="orms", settings=quick))
+    settings = {"TALLYMQ_SERVER": cluster.addresses, "DATABASE_URL": postgres.url}
+    toolchains.run(NODE_EXAMPLE, "node", "dist/orms/orms.test.js", **settings)
+    debited, credited = bank.column("SELECT balance - 1000 FROM account ORDER BY id DESC")
+    assert -debited == credited > 0
 
 
 def test_python_answers_for_the_example_and_honours_its_inbox_row(bank):
-    with bank.holding(IN_THE_COMMIT):
-        dead = bank.send(100)
-        bank.wait_for_blocked()
-        dead.kill()
+    began = datetime.now(UTC)
+    bank.send_and_die_in_the_commit(100)
     with bank.python() as tally:
         tally.start()
         bank.wait_until_decided()
-    with bank.holding(IN_THE_COMMIT):
-        dead = bank.start("receive")
-        bank.wait_for_blocked()
-        dead.kill()
+    receiver = bank.start("receive")
+    bank.expect_in_the_end(900, 1100)
+    receiver.process.terminate()
+    assert receiver.process.wait(RUN_S) == 0
     handled = []
     with bank.python() as tally:
+        tally.admin.reset_group("bank-b", "transfers", to=began)
         tally.consumer("transfers", group="bank-b", ordered="key")(lambda message, _db: handled.append(message))
         tally.start()
         bank.expect_in_the_end(900, 1100)
@@ -268,16 +234,45 @@ def test_the_example_answers_for_python_and_honours_its_key_locks_and_outbox_ids
     bank.expect_in_the_end(1000, 1101)
 
 
-@pytest.mark.needs_npm
-def test_forty_lines_of_javascript_use_the_whole_api_through_the_proxy(cluster, tmp_path):
-    toolchains.build_node(tmp_path)
-    tour = toolchains.EXAMPLES / "node" / "tour.js"
-    lines = tour.read_text("utf-8").splitlines()
-    assert len(lines) <= 40
-    assert max(map(len, lines)) <= 120
+@pytest.mark.soak
+def test_a_receiver_does_not_take_a_hidden_horizon_for_none(bank, postgres):
+    bank.db.execute("CREATE ROLE clerk LOGIN IN ROLE pg_read_all_data, pg_write_all_data")
+    bank.db.execute("ALTER TABLE tallymq_pruned ENABLE ROW LEVEL SECURITY")
+    bank.send(1)
+    url = f"postgresql://clerk@127.0.0.1:{postgres.port}/postgres"
+    bank.start("receive", DATABASE_URL=url).wait_to_print("row-level security")
+    bank.db.execute("ALTER TABLE tallymq_pruned DISABLE ROW LEVEL SECURITY")
+    bank.expect_in_the_end(999, 1001)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_pgbouncer
+def test_a_duplicate_and_a_check_wait_for_the_synchronous_replica(cluster, tmp_path):
+    began = datetime.now(UTC)
+    with ExitStack() as stack:
+        pair = PostgresPair(stack, is_synchronous=True)
+        bank = Bank(cluster, cluster.addresses, pair.primary, tmp_path, stack)
+        admin = stack.enter_context(Tally(cluster.url)).admin
+        bank.start("receive")
+        assert bank.send(1).process.wait(RUN_S) == 0
+        bank.expect_in_the_end(999, 1001)
+        bank.send_and_die_in_the_commit(10)
+        wait_for("the marker", lambda: schema.COMMITTED in bank.column("SELECT state FROM tallymq_txn"))
+        pair.cut_off_replica()
+        admin.reset_group("bank-b", "transfers", to=began)
+        bank.start("check")
+        wait_for("both commits", lambda: pair.waiting_commits("tallymq_inbox") and pair.waiting_commits("tallymq_txn"))
+        assert admin.describe_group("bank-b").lag == 1
+        assert bank.is_in_doubt()
+        pair.reconnect_replica()
+        bank.expect_in_the_end(989, 1011)
+
+
+def test_the_tour_uses_the_whole_api_through_the_proxy(cluster, tmp_path):
+    toolchains.build_node()
     cluster.create_topic("orders")
     with round_robin(tmp_path, cluster.nodes) as proxy:
-        printed = toolchains.run(tour.parent, "node", tour.name, TALLYMQ_SERVER=proxy.address).splitlines()
+        printed = toolchains.run(NODE_EXAMPLE, "node", "dist/src/tour.js", TALLYMQ_SERVER=proxy.address).splitlines()
         assert printed[:2] == ["committed lamp", "answered the check of desk"]
         assert sorted(printed[2:]) == ["received desk", "received lamp"]
         wait_for("the proxy to end the cancelled stream", lambda: any("Checks" in name for _, name in proxy.calls()))

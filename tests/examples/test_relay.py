@@ -24,7 +24,7 @@ def blocks(language: str) -> list[str]:
 
 def test_the_guide_shows_the_examples_code() -> None:
     block = blocks("js")[0]
-    assert textwrap.indent(block, "  ") in (toolchains.EXAMPLES / "node/insert.js").read_text("utf-8")
+    assert textwrap.indent(block, "  ") in (toolchains.EXAMPLES / "node/src/bank.ts").read_text("utf-8")
 
 
 @pytest.mark.needs_postgres
@@ -43,7 +43,7 @@ def test_psql_a_trigger_and_node_publish_with_an_insert(tmp_path: Path) -> None:
         environment = os.environ | {"TALLYMQ_SERVER": cluster.addresses, "DATABASE_URL": postgres.url}
         with subprocess.Popen([sys.executable, "-m", "tallymq.cli", "relay", postgres.url], env=environment) as relay:
             try:
-                node = [*toolchains.build_node(tmp_path), "insert", "lilei", "hanmeimei", "5"]
+                node = [*toolchains.build_node(), "insert", "lilei", "hanmeimei", "5"]
                 subprocess.run(node, env=environment, timeout=120, check=True)
                 with Seen(cluster, "transfers") as transfers, Seen(cluster, "accounts") as changes:
                     assert transfers.wait(2) == [{"to": "hanmeimei", "amount": amount} for amount in (100, 5)]

@@ -6,7 +6,14 @@ from pathlib import Path
 import psycopg
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "other-languages.md"
-STATEMENTS = dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)\n```", PAGE.read_text("utf-8"), re.DOTALL))
+
+
+def statements_of(page: Path) -> dict[str, str]:
+    """Return a page's statements, by the name in their first line."""
+    return dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)\n```", page.read_text("utf-8"), re.DOTALL))
+
+
+STATEMENTS = statements_of(PAGE)
 
 
 def run(connection: psycopg.Connection, name: str, *values: object) -> psycopg.RawCursor:

@@ -11,6 +11,9 @@ from tests.support.programs import program_path
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
+NODE_EXAMPLE = EXAMPLES / "node"
+OFFLINE_PRISMA = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/false"}
+"""Keeps Prisma from looking for updates, and from downloading an engine that only its migrations need."""
 GO_LIBRARY = ROOT / "clients" / "go"
 GO_MODULE = "tallymq.example/tallymq"
 BUILD_S = 600
@@ -83,10 +86,19 @@ def class_path(project: Path) -> str:
     return f"{project}/target/classes:{project}/target/dependency/*"
 
 
-def build_node(_folder: Path) -> list[str]:
-    """Install the packages of the Node.js example and return its command."""
-    install_npm(EXAMPLES / "node")
-    return [program_path("node"), str(EXAMPLES / "node" / "bank.js")]
+def build_node(script: str = "build") -> list[str]:
+    """Run a build script of the Node.js example, unless its output is current, and return the bank's command."""
+    install_npm(NODE_EXAMPLE)
+    sources = [
+        path for pattern in ("*.json", "src/*.ts", "src/tallymq/*", "orms/*.*") for path in NODE_EXAMPLE.glob(pattern)
+    ]
+    changed = max(path.stat().st_mtime for path in (*sources, ROOT / "proto/broker.proto"))
+    stamp = NODE_EXAMPLE / "dist" / f"{script}.done"
+    with exclusive("node"):
+        if not stamp.exists() or stamp.stat().st_mtime < changed:
+            run(NODE_EXAMPLE, "npm", "run", script, **OFFLINE_PRISMA)
+            stamp.touch()
+    return [program_path("node"), str(NODE_EXAMPLE)]
 
 
 def install_npm(project: Path) -> None:

@@ -164,7 +164,7 @@ def test_a_participant_in_javascript(cluster, postgres, path, tmp_path):
         for topic in ("credits", "credits.undo", "fees", transfer.reply_topic):
             cluster.create_topic(topic)
         tally.start()
-        with subprocess.Popen([*toolchains.build_node(tmp_path), "saga"], env=environment, stdout=output) as program:
+        with subprocess.Popen([*toolchains.build_node(), "saga"], env=environment, stdout=output) as program:
             try:
                 for name, payee, amount in (("paid", "it", 100), ("closed", "nobody", 1), ("undone", "it", 7)):
                     with contextlib.closing(sqlite3.connect(path, timeout=30)) as db, tally.transaction(db) as tx:

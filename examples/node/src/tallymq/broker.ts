@@ -13,8 +13,8 @@ export type { ReceivedMessage__Output as Received } from "../generated/tallymq/v
 export type { TransactionCheck__Output as Check } from "../generated/tallymq/v1/TransactionCheck.js";
 
 type Method = "Send" | "Prepare" | "Commit" | "Rollback" | "Receive" | "Ack" | "Nack" | "Release" | "Extend";
-export type Request<M extends Method> = Parameters<BrokerDefinition[M]["requestSerialize"]>[0];
-export type Reply<M extends Method> = ReturnType<BrokerDefinition[M]["responseDeserialize"]>;
+type Request<M extends Method> = Parameters<BrokerDefinition[M]["requestSerialize"]>[0];
+type Reply<M extends Method> = ReturnType<BrokerDefinition[M]["responseDeserialize"]>;
 
 const CALL_MS_MAX = 10_000;
 const RETRY_PAUSE_MS = 200;

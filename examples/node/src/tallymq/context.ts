@@ -6,13 +6,13 @@ export interface Settings<Db> {
   group: string;
   database: Database<Db>;
   leaseMs?: number;
-  /** From Prepare to the first check, which aborts a transaction that has no marker yet. */
+  /** From Prepare to the first check, which aborts a transaction that has no marker yet. 0: the broker's setting. */
   checkAfterMs?: number;
   heartbeatMs?: number;
   broker?: BrokerConnection;
 }
 
-export const DEFAULTS = { leaseMs: 30_000, checkAfterMs: 6_000, heartbeatMs: 10_000 };
+export const DEFAULTS = { leaseMs: 30_000, checkAfterMs: 0, heartbeatMs: 10_000 };
 
 /** What the parts of a service share. */
 export interface Context<Db = unknown> extends Required<Settings<Db>> {

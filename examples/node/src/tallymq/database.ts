@@ -13,8 +13,6 @@ const FORBID_COMMIT = `DECLARE tallymq_open CURSOR WITH HOLD FOR SELECT current_
 const ALLOW_COMMIT = `CLOSE tallymq_open`;
 const CERTAIN_FAILURE = /^(23|40(?!003))/; // Only these SQLSTATEs prove that COMMIT had no effect.
 
-const fails = (step: Promise<unknown>) => step.then(() => false).catch(() => true);
-
 export function postgres(pool: pg.Pool): Database<pg.PoolClient> {
   return async (work) => {
     const client = await pool.connect();
@@ -25,7 +23,7 @@ export function postgres(pool: pg.Pool): Database<pg.PoolClient> {
       client.release();
       return result;
     } catch (error) {
-      client.release(await fails(client.query("ROLLBACK")));
+      client.release(true); // Closing it also stops the statements that a failed Promise.all has left running.
       throw error;
     }
   };
@@ -40,8 +38,11 @@ export async function transact<Db, T>(database: Database<Db>, work: (db: Db, sql
       isCommitting = true;
       return result;
     } catch (cause) {
-      const isLost = await fails(sql("ROLLBACK AND CHAIN"));
-      throw isLost ? new ConnectionLost("the transaction was lost", { cause }) : cause;
+      // This tests the connection. The chained transaction keeps any late statement from committing by itself.
+      await sql("ROLLBACK AND CHAIN").catch(() => {
+        throw new ConnectionLost("the transaction was lost", { cause });
+      });
+      throw cause;
     }
   }).catch((cause) => {
     const isCertain = !isCommitting || (cause instanceof pg.DatabaseError && CERTAIN_FAILURE.test(cause.code ?? ""));
