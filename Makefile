@@ -116,9 +116,9 @@ demo-cluster: .venv/installed ## Transfers on three nodes, PostgreSQL and MariaD
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.transfers $(if $(LONG),--long)
 
 # LONG=1: 100,000 transfers and 504 kills.
-bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay; GO=teller or clerk)
+bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay; GO or JAVA=teller or clerk)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long) $(if $(MODE),--mode $(MODE)) \
-		$(if $(filter command line,$(origin GO)),--go $(GO))
+		$(if $(filter command line,$(origin GO)),--go $(GO)) $(if $(filter command line,$(origin JAVA)),--java $(JAVA))
 
 # Each file runs in one process, so that its tests share their servers.
 PYTEST := $(BIN)/python -m pytest
@@ -204,7 +204,7 @@ build/mysql/bin/mysqld:
 
 .PHONY: soak-mysql
 soak-mysql: mysqlclient build/mysql/bin/mysqld
-	@$(PYTEST) -m needs_mysql tests/sdk/databases tests/sdk/sink tests/workloads \
+	@$(PYTEST) -m needs_mysql tests/sdk/databases tests/sdk/sink tests/workloads tests/clients/java \
 		tests/compatibility/test_sink_values.py tests/examples/test_table_copy.py
 	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_slips.py tests/sdk/inbox/test_hidden_rows.py
 
@@ -319,6 +319,7 @@ bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.jso
 
 clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf clients/java/{.,core,starter}/target tests/clients/java/programs/target tests/proto/java/target
 	rm -rf examples/go/bank examples/java/target examples/spring/target examples/node/{node_modules,dist,*/generated}
 	rm -rf tests/rocketmq/java/target tests/rocketmq/remoting/*/target tests/rocketmq/node/node_modules benchmarks/rocketmq/*/target
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -33,12 +33,14 @@ def test_the_books_always_balance_whatever_is_killed(tmp_path: Path, mode: str) 
 
 
 @pytest.mark.alone
-@pytest.mark.needs_go
+@pytest.mark.parametrize(
+    "language", [pytest.param("go", marks=pytest.mark.needs_go), pytest.param("java", marks=pytest.mark.needs_java)]
+)
 @pytest.mark.parametrize("role", ["teller", "clerk"])
-def test_the_books_balance_with_go_at_one_end(tmp_path: Path, role: str) -> None:
+def test_the_books_balance_with_a_library_at_one_end(tmp_path: Path, role: str, language: str) -> None:
     seed = random.SystemRandom().randrange(1 << 32)
     print(f"\nseed {seed}")
-    outcome = run(tmp_path, TRANSFERS, ROUNDS, seed, SETTLE_S, in_go=[role])
+    outcome = run(tmp_path, TRANSFERS, ROUNDS, seed, SETTLE_S, **{f"in_{language}": [role]})
     assert report(outcome) == 0
     assert outcome.kills == dict.fromkeys(parts_of(["half"]), ROUNDS)
     assert outcome.made + outcome.refused == TRANSFERS

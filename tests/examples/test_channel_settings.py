@@ -25,7 +25,7 @@ from tests.support.toolchains import EXAMPLES, ROOT
 
 SAMPLES = {
     "go": ROOT / "tests/proto/go/channel/main.go",
-    "java": EXAMPLES / "java/src/main/java/bank/Nodes.java",
+    "java": ROOT / "tests/proto/java/src/main/java/bank/Nodes.java",
     "js": EXAMPLES / "node/src/tallymq/broker.ts",
 }
 QUIET_S = 55
@@ -78,7 +78,7 @@ def test_the_guide_shows_the_settings_that_are_tested(language):
 def build_clients(folder):
     """Return the command of each client, by its producer group."""
     toolchains.run(go_module(folder), "go", "build", "-buildvcs=false", "-o", str(folder / "channel"), "./channel")
-    classes = toolchains.compile_maven(EXAMPLES / "java")
+    classes = toolchains.compile_maven(ROOT / "tests/proto/java")
     (folder / "Probe.java").write_text(JAVA, "utf-8")
     toolchains.run(folder, "javac", "-cp", classes, "-d", ".", "Probe.java")
     toolchains.build_node()

@@ -69,11 +69,6 @@ def run_go_tool(folder: Path, program: str, *arguments: str, **environment: str)
         return run(folder, program, *arguments, GOFLAGS="-buildvcs=false -race", **environment)
 
 
-def build_java(_folder: Path) -> list[str]:
-    """Build the Java example and return its command."""
-    return [program_path("java"), *QUICK_JVM, "-cp", compile_maven(EXAMPLES / "java"), "bank.Bank"]
-
-
 def compile_maven(project: Path) -> str:
     """Compile a Maven project that copies its dependencies, and return its class path."""
     with exclusive("java"):

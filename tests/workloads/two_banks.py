@@ -3,7 +3,7 @@
 `make bank` runs 10,000 transfers; `make bank LONG=1` runs 100,000 with 504 kills. MODE=outbox or MODE=relay makes
 both banks send in that way and receive with group commit. Except with the relay, a quarter of the transfers are sagas,
 which are refunded if the account is closed or the credit times out. GO=teller, GO=clerk or GO=both puts the Go
-library at that end of both banks, and leaves out the sagas.
+library at that end of both banks, and leaves out the sagas. JAVA does the same with the Java library.
 """
 
 import argparse
@@ -20,6 +20,7 @@ from typing import IO
 
 from tallymq import Tally
 from tallymq.cli.exits import Exit
+from tests.support import java
 from tests.support.programs import need_databases
 from tests.support.restartable import Restartable
 from tests.support.toolchains import GO_LIBRARY, go
@@ -32,8 +33,8 @@ NODES = ("node-1", "node-2", "node-3")
 PARTS = (*NODES, "producer", "consumer", "PostgreSQL", "MariaDB", "everything")
 MODES = ("half", "outbox", "relay")
 """How a bank sends. In any mode but the first, it also receives with group commit."""
-GO_ROLES = {"teller": ("teller",), "clerk": ("clerk",), "both": ("teller", "clerk")}
-"""The programs of a bank that each value of GO replaces."""
+ROLES = {"teller": ("teller",), "clerk": ("clerk",), "both": ("teller", "clerk")}
+"""The programs of a bank that each value of GO or JAVA replaces."""
 GROUP_COMMIT = 50
 RELAYS_EACH = 2
 WORKERS_EACH = 4
@@ -168,9 +169,13 @@ class Run:
         """Build the bank in Go, and let it take these roles at both banks."""
         program = str(folder / "bank")
         go(GO_LIBRARY / "integration", "build", "-o", program, "./bank")
+        self.use_program(roles, [program])
+
+    def use_program(self, roles: Sequence[str], command: Sequence[str]) -> None:
+        """Let a program take these roles at both banks."""
         for bank in self.banks:
             for role in roles:
-                getattr(bank, role).run_instead(program, role)
+                getattr(bank, role).run_instead(*command, role)
 
     def set_up(self) -> None:
         """Create the tables and topics, and start the programs and the auditor."""
@@ -347,13 +352,16 @@ def run(
     meddle: Callable[[Run], None] = leave_alone,
     modes: Sequence[str] = ("half", "half"),
     in_go: Sequence[str] = (),
+    in_java: Sequence[str] = (),
 ) -> Outcome:
     """Run the workload, in one mode per bank. `meddle` is called once all has settled. Raises TimeoutError."""
     chooser = random.Random(seed)
     with between_banks(folder) as place:
-        banks = Run(place, modes, sagas="relay" not in modes and not in_go)
+        banks = Run(place, modes, sagas="relay" not in modes and not in_go and not in_java)
         if in_go:
             banks.use_go(in_go, folder)
+        if in_java:
+            banks.use_program(in_java, java.program("programs.Bank"))
         # An audit reads every row, and would take the CPU from a large run.
         banks.watch.pause_s *= max(1, transfers / 10_000)
         return drive(banks, transfers, schedule(parts_of(modes), rounds, chooser), chooser, settle_s, meddle)
@@ -413,9 +421,13 @@ def main() -> int:
     parser.add_argument("--long", action="store_true", help="100,000 transfers, 504 kills")
     parser.add_argument("--mode", choices=MODES, default="half", help="how both banks send")
     parser.add_argument("--seed", type=int, default=None)
-    parser.add_argument("--go", choices=GO_ROLES, help="which programs use the Go library")
+    parser.add_argument("--go", choices=ROLES, help="which programs use the Go library")
+    parser.add_argument("--java", choices=ROLES, help="which programs use the Java library")
     options = parser.parse_args()
-    in_go = GO_ROLES.get(options.go, ())
+    in_java = ROLES.get(options.java, ())
+    if "teller" in in_java and options.mode == "outbox":
+        parser.error("the teller in Java has no outbox shipper")
+    in_go = ROLES.get(options.go, ())
     if "teller" in in_go and options.mode != "half":
         parser.error("the teller in Go sends only half messages")
     need_databases()
@@ -423,7 +435,16 @@ def main() -> int:
     transfers, rounds = (100_000, 63) if options.long else (10_000, 7)
     print(f"seed {seed}")
     with tempfile.TemporaryDirectory(prefix="tallymq-bank-") as folder:
-        outcome = run(Path(folder), transfers, rounds, seed, settle_s=600.0, modes=[options.mode] * 2, in_go=in_go)
+        outcome = run(
+            Path(folder),
+            transfers,
+            rounds,
+            seed,
+            settle_s=600.0,
+            modes=[options.mode] * 2,
+            in_go=in_go,
+            in_java=in_java,
+        )
     return report(outcome)
 
 

@@ -1,14 +1,25 @@
 package bank;
 
-import com.google.gson.Gson;
-import java.sql.Connection;
-import java.sql.SQLException;
-import tallymq.v1.ReceivedMessage;
+import org.springframework.context.annotation.Profile;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.stereotype.Service;
+import tallymq.RejectException;
+import tallymq.spring.TallyListener;
 
-final class Receiver {
-  /** Applies a transfer. The inbox commits it once, however often it is delivered. */
-  static void credit(Connection db, ReceivedMessage message) throws SQLException {
-    var transfer = new Gson().fromJson(message.getBody().toStringUtf8(), Bank.Transfer.class);
-    Database.addToBalance(db, transfer.to(), transfer.amount());
-  }
+@Service
+@Profile("receive")
+class Receiver {
+    private final JdbcTemplate db;
+
+    Receiver(JdbcTemplate db) {
+        this.db = db;
+    }
+
+    /** The credit commits with the message's inbox row, so it happens once. */
+    @TallyListener(topic = "${bank.topic}", concurrency = 8)
+    public void credit(Transfer transfer) {
+        if (db.update("UPDATE account SET balance = balance + ? WHERE id = ?", transfer.amount(), transfer.to()) == 0) {
+            throw new RejectException("there is no account " + transfer.to());
+        }
+    }
 }

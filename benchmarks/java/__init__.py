@@ -1,0 +1,1 @@
+"""The Java library beside the Python SDK and RocketMQ's starter."""

@@ -1,0 +1,191 @@
+package tallymq;
+
+import java.io.IOException;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.function.Supplier;
+import javax.net.ssl.KeyManagerFactory;
+import javax.net.ssl.TrustManagerFactory;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+import tallymq.internal.Engine;
+import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Settings;
+import tallymq.internal.common.Transaction;
+
+/**
+ * The client for programs on plain JDBC. Build one for each database, and share it between threads.
+ *
+ * <pre>{@code
+ * TallyClient tally = TallyClient.builder("bank-a", pool).json(mapper::writeValueAsBytes).build();
+ * tally.listen(Subscription.to("refunds"), (connection, delivery) -> refund(connection, delivery.body()));
+ * tally.transact(connection -> {
+ *     debit(connection, from, amount);
+ *     tally.publish("transfers", to, new Transfer(to, amount));
+ * });
+ * }</pre>
+ */
+public final class TallyClient implements Tally, AutoCloseable {
+    private final Engine engine;
+    private final JdbcTransactions transactions;
+    private final JsonWriter json;
+    private final String service;
+
+    private TallyClient(Settings settings, DataSource pool, JsonWriter json) {
+        this.engine = Engine.start(settings, pool);
+        this.transactions = new JdbcTransactions(pool);
+        this.json = json;
+        this.service = settings.service();
+    }
+
+    /**
+     * Returns a builder.
+     *
+     * @param service the producer group and default consumer group, which all processes on this database share
+     * @param pool a connection pool of the primary, on PostgreSQL, MySQL or MariaDB
+     */
+    public static Builder builder(String service, DataSource pool) { return new Builder(service, pool); }
+
+    /**
+     * Runs work in a new transaction, in which this thread may publish. Any exception rolls the transaction back.
+     *
+     * @throws SQLException from the work or from COMMIT. If COMMIT's reply was lost, the transaction may have
+     *     committed; its messages are then sent too.
+     * @throws TallyException if this thread is in a transaction already, or if the work has caught a failure that
+     *     rules out the commit
+     */
+    public <E extends Exception> void transact(Work<E> work) throws E, SQLException {
+        transactions.<E>run(transaction -> work.run(transaction.connection()));
+    }
+
+    @Override
+    public void publish(Message message) {
+        Transaction transaction = transactions.current();
+        transaction.publishing(() -> engine.publish(transaction, Encoded.of(message, json)));
+    }
+
+    /**
+     * Runs a handler in the background until the client is closed.
+     *
+     * @throws IllegalArgumentException if an option is invalid
+     * @throws TallyException if the topic, a table or a grant is missing, or the group has a handler of the topic
+     */
+    public void listen(Subscription subscription, Handler handler) {
+        engine.listen(new Listener(subscription.options(service), (delivery, work) -> transactions.run(work), handler));
+    }
+
+    /** Gives back unhandled messages, waits for running handlers, and sends the last decisions. The pool stays open. */
+    @Override
+    public void close() { engine.close(); }
+
+    /** The body of a transaction. */
+    @FunctionalInterface
+    public interface Work<E extends Exception> {
+        /** Does the work. It must not commit, roll back or close the connection. */
+        void run(Connection connection) throws E, SQLException;
+    }
+
+    /** Applies messages. */
+    @FunctionalInterface
+    public interface Handler {
+        /**
+         * Applies a message in the transaction that holds its inbox row, so that the changes and publishes take effect
+         * once. It must not commit, roll back or close the connection.
+         *
+         * @throws Exception to roll back and retry; see {@link RejectException} and {@link RetryLaterException}
+         */
+        void handle(Connection connection, Delivery delivery) throws Exception;
+    }
+
+    /** Encodes payloads, as Jackson's {@code writeValueAsBytes} does. */
+    @FunctionalInterface
+    public interface JsonWriter {
+        /** Returns a payload as JSON in UTF-8. */
+        byte[] write(Object payload) throws IOException;
+    }
+
+    /** Collects the settings of a client. */
+    public static final class Builder {
+        private final String service;
+        private final DataSource pool;
+        private final List<Settings.Topic> topics = new ArrayList<>();
+        private List<String> nodes = List.of("127.0.0.1:7070");
+        private Settings.@Nullable Tls tls;
+        private @Nullable Supplier<String> token;
+        private Duration timeout = Duration.ofSeconds(15);
+        private Duration checkAfter = Duration.ofSeconds(6);
+        private Duration shutdownTimeout = Duration.ofSeconds(20);
+        private @Nullable Duration keepInbox;
+        private boolean relay;
+        private boolean createTables;
+        private boolean failFast = true;
+        private JsonWriter json = payload -> {
+            throw new IOException("give the builder a JSON writer, or publish a String or a byte[]");
+        };
+
+        private Builder(String service, DataSource pool) {
+            this.service = service;
+            this.pool = pool;
+        }
+
+        /** Sets the {@code host:port} of each node, gateway or load balancer. The default is 127.0.0.1:7070. */
+        public Builder nodes(String... nodes) { this.nodes = List.of(nodes); return this; }
+
+        /** Turns TLS on. A null selects no client certificate, or the JVM's trusted authorities. */
+        public Builder tls(@Nullable KeyManagerFactory keys, @Nullable TrustManagerFactory trust) {
+            tls = new Settings.Tls(keys, trust);
+            return this;
+        }
+
+        /** Sets the source of the access key or JWT. The client asks it before each call, so it must not block. */
+        public Builder token(Supplier<String> token) { this.token = token; return this; }
+
+        /** Sets the encoder of payloads other than {@code String} and {@code byte[]}. */
+        public Builder json(JsonWriter json) { this.json = json; return this; }
+
+        /** Sets how long a call to the broker may take, with its retries. The default is 15 seconds. */
+        public Builder timeout(Duration timeout) { this.timeout = timeout; return this; }
+
+        /** Sets the time from a publish to the broker's first check. The default is 6 seconds. */
+        public Builder checkAfter(Duration checkAfter) { this.checkAfter = checkAfter; return this; }
+
+        /** Sets how long {@link TallyClient#close} waits before it aborts handlers. The default is 20 seconds. */
+        public Builder shutdownTimeout(Duration shutdownTimeout) { this.shutdownTimeout = shutdownTimeout; return this; }
+
+        /** Prunes the inbox rows that are older than this. By default they are kept for ever. */
+        public Builder keepInbox(Duration keepInbox) { this.keepInbox = keepInbox; return this; }
+
+        /** Sets whether to write messages to the table of {@code tallymq relay}, instead of using half messages. */
+        public Builder relay(boolean relay) { this.relay = relay; return this; }
+
+        /** Sets whether to create the tables that are missing. */
+        public Builder createTables(boolean createTables) { this.createTables = createTables; return this; }
+
+        /** Sets whether the start waits for the broker and reports its errors, as it does by default. */
+        public Builder failFast(boolean failFast) { this.failFast = failFast; return this; }
+
+        /** Declares a topic, which is created if it is missing. */
+        public Builder topic(String name, boolean orderedByKey) {
+            topics.add(new Settings.Topic(name, orderedByKey, 0, Duration.ZERO));
+            return this;
+        }
+
+        /**
+         * Connects, and starts to answer checks.
+         *
+         * @throws IllegalArgumentException if a setting is invalid
+         * @throws TallyException if the database or the broker cannot be used, or a table is missing
+         */
+        public TallyClient build() {
+            var settings = new Settings(service,
+                    new Settings.Cluster(nodes, tls, token, timeout),
+                    new Settings.Startup(createTables, List.copyOf(topics), failFast),
+                    relay, checkAfter, keepInbox, shutdownTimeout);
+            return new TallyClient(settings, pool, json);
+        }
+    }
+}

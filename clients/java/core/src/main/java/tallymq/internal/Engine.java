@@ -1,0 +1,124 @@
+package tallymq.internal;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.atomic.AtomicBoolean;
+import javax.sql.DataSource;
+import tallymq.TallyException;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.broker.Declarations;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Settings;
+import tallymq.internal.common.Threads;
+import tallymq.internal.common.Transaction;
+import tallymq.internal.receiving.Receiver;
+import tallymq.internal.sending.Sender;
+import tallymq.internal.tables.Database;
+import tallymq.internal.tables.RelayTable;
+import tallymq.internal.tables.Schema;
+import tallymq.internal.tables.SqlErrors;
+
+/** A client without its source of transactions, which {@link tallymq.TallyClient} or the starter adds. */
+public final class Engine implements AutoCloseable {
+    private static final Duration LAST_DECISIONS = Duration.ofSeconds(5);
+
+    private final Settings settings;
+    private final Broker broker;
+    private final Problems problems = new Problems();
+    private final Sender sender;
+    private final Receiver receiver;
+    private final ExecutorService lateStart = Threads.daemons("start", 1);
+    private final AtomicBoolean closing = new AtomicBoolean();
+    private volatile boolean acceptsMessages = true;
+
+    /** Verifies the database and the broker, and starts to answer checks. */
+    public static Engine start(Settings settings, DataSource pool) {
+        var database = new Database(pool);
+        if (settings.startup().createTables()) {
+            database.update(sql -> new Schema(sql).create());
+        }
+        if (settings.relay()) {
+            database.update(sql -> new RelayTable(sql).require());
+        }
+        var broker = new Broker(settings.cluster());
+        try {
+            return new Engine(settings, database, broker);
+        } catch (RuntimeException error) {
+            broker.close();
+            throw error;
+        }
+    }
+
+    private Engine(Settings settings, Database database, Broker broker) {
+        this.settings = settings;
+        this.broker = broker;
+        if (settings.startup().failFast()) {
+            declareTopics();
+        }
+        sender = new Sender(settings, database, broker, problems);
+        receiver = new Receiver(settings, database, broker, problems);
+        if (!settings.startup().failFast()) {
+            lateStart.execute(this::keepDeclaringTopics);
+        }
+    }
+
+    public void publish(Transaction transaction, Encoded message) {
+        if (!acceptsMessages) {
+            throw new TallyException("The client is closed, so the message is not sent.");
+        }
+        try {
+            sender.publish(transaction, message);
+        } catch (SQLException error) {
+            throw SqlErrors.explain(error);
+        }
+    }
+
+    public void listen(Listener listener) {
+        if (closing.get()) {
+            throw new TallyException("The client is closed.");
+        }
+        receiver.listen(listener);
+    }
+
+    public void stopListeners() { receiver.stop(); }
+
+    /** Returns what currently fails, by activity. */
+    public Map<String, String> problems() { return problems.current(); }
+
+    @Override
+    public void close() {
+        if (closing.getAndSet(true)) {
+            return;
+        }
+        lateStart.shutdownNow();
+        receiver.stop(); // The last handlers may still publish.
+        acceptsMessages = false;
+        sender.close(Deadline.after(LAST_DECISIONS));
+        broker.close();
+    }
+
+    private void declareTopics() {
+        var declarations = new Declarations(broker);
+        if (!settings.relay()) {
+            declarations.verifyAccess();
+        }
+        settings.startup().topics().forEach(declarations::topic);
+    }
+
+    private void keepDeclaringTopics() {
+        do {
+            try {
+                declareTopics();
+                problems.clear("Starting");
+                return;
+            } catch (TallyException error) {
+                problems.report("Starting", error);
+            }
+        } while (Threads.sleep(1000));
+    }
+}

@@ -1,0 +1,163 @@
+package tallymq.internal.broker;
+
+import com.google.common.util.concurrent.Futures;
+import io.grpc.CallOptions;
+import io.grpc.Channel;
+import io.grpc.ClientInterceptors;
+import io.grpc.Metadata;
+import io.grpc.MethodDescriptor;
+import io.grpc.Status;
+import io.grpc.StatusException;
+import io.grpc.stub.ClientCalls;
+import io.grpc.stub.MetadataUtils;
+import java.util.Objects;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutionException;
+import java.util.concurrent.Future;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import java.util.function.Consumer;
+import tallymq.TallyException;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Settings;
+import tallymq.internal.common.Threads;
+
+/** Makes calls, and repeats them across nodes. Futures complete on a network thread, so callbacks must not block. */
+public final class Broker implements AutoCloseable {
+    /** Longer than the 5 s after which a node without a leader answers by itself. */
+    private static final long ATTEMPT_MS = 6000;
+
+    private static final long BACKOFF_MS_MAX = 500;
+    private static final Metadata.Key<String> AUTHORIZATION = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<String> FORWARD = Metadata.Key.of("tallymq-forward", Metadata.ASCII_STRING_MARSHALLER);
+
+    private final Settings.Cluster settings;
+    private final Nodes nodes;
+    private final ScheduledExecutorService timer = Threads.daemons("timer", 1);
+    private final Set<CompletableFuture<?>> running = ConcurrentHashMap.newKeySet();
+
+    public Broker(Settings.Cluster settings) {
+        this.settings = settings;
+        this.nodes = new Nodes(settings);
+    }
+
+    /** Returns an executor for tasks that never block. */
+    public ScheduledExecutorService timer() { return timer; }
+
+    /** Makes a call that is safe to repeat. Throws a TallyException. */
+    public <Q, R> R call(MethodDescriptor<Q, R> method, Q request) { return await(start(method, request)); }
+
+    /** Starts a call that is safe to repeat. Cancelling the future cancels the call. */
+    public <Q, R> CompletableFuture<R> start(MethodDescriptor<Q, R> method, Q request) {
+        return start(method, request, 0);
+    }
+
+    /** Starts a call that the broker may hold for {@code waitMs}. */
+    public <Q, R> CompletableFuture<R> start(MethodDescriptor<Q, R> method, Q request, long waitMs) {
+        var call = new Call<>(method, request, waitMs);
+        running.add(call.result);
+        call.result.whenComplete((reply, error) -> running.remove(call.result));
+        call.attempt(0);
+        return call.result;
+    }
+
+    /** Waits for a call. After an interrupt, the call goes on. */
+    public static <R> R await(CompletableFuture<R> call) {
+        try {
+            return call.get();
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt();
+            throw new TallyException("The thread was interrupted while it waited for the broker.", interrupted);
+        } catch (ExecutionException failed) {
+            if (failed.getCause() instanceof TallyException error) {
+                error.fillInStackTrace(); // The network thread's stack would not show the caller.
+                throw error;
+            }
+            throw new TallyException("The call to the broker failed: " + failed.getMessage(), failed);
+        }
+    }
+
+    /** Passes each reply of a stream to the consumer, until the stream ends, fails or is silent for too long. */
+    public <Q, R> void stream(MethodDescriptor<Q, R> method, Q request, long silenceMsMax, Consumer<R> consumer) throws InterruptedException {
+        Nodes.Node node = nodes.current();
+        var stream = ClientCalls.blockingV2ServerStreamingCall(withHeaders(node), method, CallOptions.DEFAULT, request);
+        try {
+            R reply;
+            while ((reply = stream.read(silenceMsMax, TimeUnit.MILLISECONDS)) != null) {
+                consumer.accept(reply);
+            }
+        } catch (StatusException error) {
+            throw nodes.failed(node, error);
+        } catch (TimeoutException silence) {
+            throw nodes.failed(node, Status.DEADLINE_EXCEEDED.withDescription("no heartbeat").asException());
+        } finally {
+            stream.cancel("The client has stopped reading.", null);
+        }
+    }
+
+    @Override
+    public void close() {
+        timer.shutdownNow();
+        running.forEach(call -> call.completeExceptionally(new TallyException("The client is closed.")));
+        nodes.close();
+    }
+
+    private Channel withHeaders(Nodes.Node node) {
+        var headers = new Metadata();
+        headers.put(FORWARD, "leader");
+        if (settings.token() != null) {
+            headers.put(AUTHORIZATION, "Bearer " + settings.token().get().strip());
+        }
+        return ClientInterceptors.intercept(node.channel(), MetadataUtils.newAttachHeadersInterceptor(headers));
+    }
+
+    /** A unary call and its retries. */
+    private final class Call<Q, R> {
+        final CompletableFuture<R> result = new CompletableFuture<>();
+        private final MethodDescriptor<Q, R> method;
+        private final Q request;
+        private final long waitMs;
+        private final Deadline deadline = Deadline.after(settings.timeout());
+
+        Call(MethodDescriptor<Q, R> method, Q request, long waitMs) {
+            this.method = method;
+            this.request = request;
+            this.waitMs = waitMs;
+        }
+
+        void attempt(int retries) {
+            if (result.isDone()) {
+                return;
+            }
+            Nodes.Node node = nodes.current();
+            long limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline.leftMs(), BACKOFF_MS_MAX));
+            var options = CallOptions.DEFAULT.withDeadlineAfter(limitMs, TimeUnit.MILLISECONDS);
+            try {
+                var reply = ClientCalls.futureUnaryCall(withHeaders(node).newCall(method, options), request);
+                result.whenComplete((value, error) -> reply.cancel(true));
+                reply.addListener(() -> finish(node, reply, retries), Runnable::run);
+            } catch (RuntimeException fromTheTokenSupplier) {
+                result.completeExceptionally(nodes.failed(node, fromTheTokenSupplier));
+            }
+        }
+
+        private void finish(Nodes.Node node, Future<R> reply, int retries) {
+            try {
+                if (!reply.isCancelled()) {
+                    result.complete(Futures.getDone(reply));
+                }
+            } catch (ExecutionException failed) {
+                BrokerException error = nodes.failed(node, Objects.requireNonNull(failed.getCause()));
+                long pauseMs = error.retryAfterMs() + Threads.backoffMs(retries, BACKOFF_MS_MAX);
+                if (error.isRetryable() && pauseMs < deadline.leftMs() && !timer.isShutdown()) {
+                    timer.schedule(() -> attempt(retries + 1), pauseMs, TimeUnit.MILLISECONDS);
+                } else {
+                    result.completeExceptionally(error);
+                }
+            }
+        }
+    }
+}

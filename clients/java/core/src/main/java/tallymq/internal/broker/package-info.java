@@ -1,0 +1,5 @@
+/** The gRPC transport. */
+@NullMarked
+package tallymq.internal.broker;
+
+import org.jspecify.annotations.NullMarked;

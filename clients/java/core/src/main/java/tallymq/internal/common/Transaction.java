@@ -1,0 +1,85 @@
+package tallymq.internal.common;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import org.jspecify.annotations.Nullable;
+import tallymq.Message;
+import tallymq.TallyException;
+
+/**
+ * What the library knows about a transaction of the application. Only the transaction's thread uses it. The owner of
+ * the transaction calls {@link #confirm} just before COMMIT, and {@link #end} before it returns the connection.
+ */
+public final class Transaction {
+    private final Connection connection;
+    private final List<Runnable> endCallbacks = new ArrayList<>();
+    private final Map<List<String>, Integer> countsByTopicAndTag = new HashMap<>();
+    private String cause = "";
+    private @Nullable Work<SQLException> lastStep;
+    private @Nullable Throwable failedPublish;
+
+    public interface Work<E extends Exception> {
+        void run(Transaction transaction) throws E, SQLException;
+    }
+
+    public Transaction(Connection connection) { this.connection = connection; }
+
+    public Connection connection() { return connection; }
+
+    /** Records which message this transaction handles. */
+    public void setCause(String cause) { this.cause = cause; }
+
+    /** Returns the {@code derived_from} of a handler's next message, or an empty string outside a handler. */
+    public String nextDerivation(Message message) {
+        if (cause.isEmpty()) {
+            return "";
+        }
+        return cause + ":" + countsByTopicAndTag.merge(List.of(message.topic(), message.tag()), 1, Integer::sum);
+    }
+
+    /** Runs a publish. Its failure rules out the commit, because the application may catch the exception. */
+    public void publishing(Runnable publish) {
+        try {
+            publish.run();
+        } catch (RuntimeException | Error error) {
+            if (failedPublish == null) {
+                failedPublish = error;
+            }
+            throw error;
+        }
+    }
+
+    public @Nullable Throwable failedPublish() { return failedPublish; }
+
+    /** Allows the commit again, after a rollback to a savepoint from before the failed publish. */
+    public void forgetFailedPublish() { failedPublish = null; }
+
+    /** Sets the step that verifies the transaction before COMMIT, unless there is one already. */
+    public void verifyBy(Work<SQLException> step) {
+        if (lastStep == null) {
+            lastStep = step;
+        }
+    }
+
+    public void whenEnded(Runnable callback) { endCallbacks.add(callback); }
+
+    /** Throws a TallyException unless the transaction may commit. */
+    public void confirm() {
+        if (failedPublish != null) {
+            throw new TallyException("The transaction rolls back, because a publish in it has failed.", failedPublish);
+        }
+        try {
+            if (lastStep != null) {
+                lastStep.run(this);
+            }
+        } catch (SQLException error) {
+            throw new TallyException("The transaction had failed or ended before its commit. Let SQL errors propagate, " + "and do not commit or roll back inside the transaction.", error);
+        }
+    }
+
+    public void end() { endCallbacks.forEach(Runnable::run); }
+}

@@ -1,0 +1,176 @@
+package tallymq.internal.receiving;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.sql.SQLTimeoutException;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.TimeoutException;
+import tallymq.RejectException;
+import tallymq.RetryLaterException;
+import tallymq.TallyException;
+import tallymq.internal.common.Causes;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Threads;
+import tallymq.internal.common.Transaction;
+import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Horizons;
+import tallymq.internal.tables.Sql;
+import tallymq.internal.tables.SqlErrors;
+
+/** Runs a handler in the inbox's transaction, and tells the message's failures from outages. */
+final class Applier {
+    private static final int CONFLICT_RETRIES_MAX = 10;
+    /** After so many lost connections, the message may be what breaks them. */
+    private static final int FREE_LOSSES_MAX = 4;
+
+    private static final int LOSSES_KEPT_MAX = 10_000;
+    private static final int PING_S = 5;
+    private static final String PARTLY_APPLIED = "The handler committed a part of its work, with the inbox row. " + "Complete the work by hand, because the inbox skips a redrive.";
+
+    private final Listener listener;
+    private final Database database;
+    private final Inbox inbox;
+    private final Problems problems;
+    private final ScheduledExecutorService watchdog = Threads.daemons("watchdog", 1);
+    private final Set<Attempt> running = ConcurrentHashMap.newKeySet();
+    private final Map<String, Integer> lossesById = new ConcurrentHashMap<>();
+
+    Applier(Listener listener, Database database, Inbox inbox, Problems problems) {
+        this.listener = listener;
+        this.database = database;
+        this.inbox = inbox;
+        this.problems = problems;
+    }
+
+    Outcome apply(Received message) {
+        Outcome outcome = applyOnce(message);
+        for (int retries = 0; retries < CONFLICT_RETRIES_MAX && isConflict(outcome); retries++) {
+            Threads.sleep(Threads.backoffMs(retries, 250));
+            outcome = applyOnce(message);
+        }
+        if (outcome instanceof Outcome.Failed) {
+            try {
+                inbox.fence(message);
+            } catch (TallyException error) {
+                problems.warn("Storing the fencing token of a failed attempt", error);
+            }
+        }
+        return outcome;
+    }
+
+    /** Aborts the handlers that are still running. */
+    void stop() {
+        running.forEach(attempt -> watchdog.execute(() -> attempt.abort(Attempt.Abort.SHUTDOWN)));
+        watchdog.shutdown();
+    }
+
+    private Outcome applyOnce(Received message) {
+        var attempt = new Attempt();
+        Deadline snapshotExpiry = Deadline.after(Horizons.CACHED);
+        Throwable failure;
+        running.add(attempt);
+        try {
+            listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
+            return new Outcome.Applied();
+        } catch (Throwable error) {
+            failure = error;
+        } finally {
+            attempt.end();
+            running.remove(attempt);
+            Thread.interrupted(); // Neither an abort nor the handler may leave the worker interrupted.
+        }
+        return judge(attempt, message, failure);
+    }
+
+    private void run(Attempt attempt, Transaction transaction, Received message, Deadline snapshotExpiry) throws Exception {
+        attempt.begin(transaction);
+        Sql sql = database.in(transaction);
+        sql.mark();
+        if (!inbox.claim(sql, message, snapshotExpiry)) {
+            return;
+        }
+        attempt.stage = Attempt.Stage.HANDLING;
+        if (!message.raw().getCompression().isEmpty()) {
+            throw new RejectException("The body is damaged, or too large for the broker to decompress.");
+        }
+        transaction.setCause(message.raw().getCause());
+        transaction.verifyBy(unused -> {
+            sql.verifyMark();
+            attempt.stage = Attempt.Stage.COMMITTING;
+        });
+        limitTime(attempt, transaction);
+        try {
+            listener.handler().handle(transaction.connection(), message);
+        } catch (Exception error) {
+            // Some pools close a connection after a query's timeout, which is no outage.
+            boolean isTimeout = Causes.of(error, SQLTimeoutException.class).findAny().isPresent();
+            attempt.hasLostConnection = !isTimeout && !isAlive(transaction.connection());
+            throw error;
+        }
+        attempt.stage = Attempt.Stage.RETURNED;
+    }
+
+    private void limitTime(Attempt attempt, Transaction transaction) {
+        long timeoutMs = listener.options().timeout().toMillis();
+        if (timeoutMs > 0) {
+            var alarm = watchdog.schedule(() -> attempt.abort(Attempt.Abort.TIMEOUT), timeoutMs, TimeUnit.MILLISECONDS);
+            transaction.whenEnded(() -> alarm.cancel(false));
+        }
+    }
+
+    private Outcome judge(Attempt attempt, Received message, Throwable error) {
+        if (attempt.abortReason() == Attempt.Abort.SHUTDOWN) {
+            return new Outcome.Outage(error);
+        }
+        if (attempt.stage == Attempt.Stage.CLAIMING) {
+            return isVerdict(error) ? new Outcome.Failed(error) : new Outcome.Outage(error);
+        }
+        try {
+            if (inbox.has(message)) {
+                // After a whole commit, the next delivery is a duplicate. That would hide an early commit.
+                return attempt.stage == Attempt.Stage.COMMITTING ? new Outcome.Outage(error) : new Outcome.Failed(new RejectException(PARTLY_APPLIED, error));
+            }
+        } catch (TallyException databaseIsDown) {
+            attempt.hasLostConnection = true;
+        }
+        if (attempt.abortReason() == Attempt.Abort.TIMEOUT) {
+            return new Outcome.Failed(new TimeoutException("The handler has exceeded its timeout."));
+        }
+        // An error that the handler itself throws may concern another database.
+        boolean isLost = attempt.hasLostConnection || (attempt.stage != Attempt.Stage.HANDLING && SqlErrors.isLostConnection(error));
+        boolean isFree = attempt.hasMissedBroker() || (isLost && !isVerdict(error) && isFreeLoss(message));
+        return isFree ? new Outcome.Outage(error) : new Outcome.Failed(error);
+    }
+
+    private boolean isFreeLoss(Received message) {
+        if (lossesById.size() >= LOSSES_KEPT_MAX) {
+            lossesById.clear();
+        }
+        return lossesById.merge(message.id(), 1, Integer::sum) <= FREE_LOSSES_MAX;
+    }
+
+    private static boolean isAlive(Connection connection) {
+        try {
+            return connection.isValid(PING_S);
+        } catch (SQLException error) {
+            return false;
+        }
+    }
+
+    private static boolean isConflict(Outcome outcome) {
+        if (outcome instanceof Outcome.Failed failed) {
+            return SqlErrors.isConflict(failed.error()) && !isVerdict(failed.error());
+        }
+        return outcome instanceof Outcome.Outage outage && SqlErrors.isConflict(outage.error());
+    }
+
+    private static boolean isVerdict(Throwable error) {
+        return error instanceof RejectException || error instanceof RetryLaterException;
+    }
+}

@@ -1,0 +1,57 @@
+package tallymq.internal.receiving;
+
+import java.lang.System.Logger.Level;
+import java.sql.SQLException;
+import org.jspecify.annotations.Nullable;
+import tallymq.TallyException;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Transaction;
+
+/** How far one transaction of a handler has come. Another thread can abort the transaction. */
+final class Attempt {
+    enum Stage { CLAIMING, HANDLING, RETURNED, COMMITTING }
+
+    enum Abort { NONE, TIMEOUT, SHUTDOWN }
+
+    Stage stage = Stage.CLAIMING;
+    boolean hasLostConnection;
+
+    private final Thread thread = Thread.currentThread();
+    private @Nullable Transaction transaction;
+    private boolean hasEnded;
+    private Abort abort = Abort.NONE;
+
+    synchronized void begin(Transaction begun) throws SQLException {
+        if (abort != Abort.NONE) {
+            throw new SQLException("The attempt was aborted while it waited for a connection.");
+        }
+        transaction = begun;
+        begun.whenEnded(this::end);
+    }
+
+    /** After this, the connection and the thread may do other work. */
+    synchronized void end() { hasEnded = true; }
+
+    /** Closes the connection, which rules out a late commit and frees the locks, and interrupts the handler. */
+    synchronized void abort(Abort reason) {
+        if (hasEnded) {
+            return;
+        }
+        abort = reason;
+        try {
+            if (transaction != null) {
+                transaction.connection().abort(Runnable::run);
+            }
+        } catch (SQLException error) {
+            Problems.LOG.log(Level.WARNING, "The connection of an aborted handler could not be closed.", error);
+        }
+        thread.interrupt();
+    }
+
+    synchronized Abort abortReason() { return abort; }
+
+    /** Returns whether a publish failed for an outage of the broker, whatever the handler made of the exception. */
+    synchronized boolean hasMissedBroker() {
+        return transaction != null && transaction.failedPublish() instanceof TallyException error && error.isRetryable();
+    }
+}

@@ -1,0 +1,99 @@
+package tallymq.internal.receiving;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.HexFormat;
+import java.util.Map;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.atomic.AtomicLong;
+import tallymq.RejectException;
+import tallymq.RetryLaterException;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Listener;
+import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Horizons;
+import tallymq.internal.tables.InboxRows;
+import tallymq.internal.tables.KeyLocks;
+import tallymq.internal.tables.Schema;
+import tallymq.internal.tables.Sql;
+import tallymq.v1.ReceivedMessage;
+
+/** Decides in a handler's transaction whether a message may be applied. */
+final class Inbox {
+    /** The broker recognizes the first two words. */
+    private static final String PRUNED = "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
+
+    private final Database database;
+    private final String group;
+    private final String topic;
+    /** Cleaning a page of key locks for each page's worth that is taken bounds their table. */
+    private final AtomicLong keysLocked = new AtomicLong(Sql.IDS_MAX);
+
+    private String cleanedUntil = HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
+    private volatile Cached horizons = new Cached(Map.of(), Deadline.after(Duration.ZERO));
+
+    private record Cached(Map<Long, Long> byQueue, Deadline expiry) {}
+
+    Inbox(Database database, Listener.Options options) {
+        this.database = database;
+        this.group = options.group();
+        this.topic = options.topic();
+    }
+
+    void requireTables() {
+        database.update(sql -> {
+            new Schema(sql).require("tallymq_inbox", "tallymq_turn");
+            new Horizons(sql, group, topic).read();
+        });
+    }
+
+    /**
+     * Inserts the inbox rows and locks the key. Returns false for a duplicate.
+     *
+     * @param snapshotExpiry when horizons that this transaction reads are too old for other transactions
+     * @throws RetryLaterException if the delivery is stale
+     * @throws RejectException if the message's row may have been pruned
+     */
+    boolean claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
+        var place = new InboxRows.Place(message.raw().getQueue(), message.raw().getOffset());
+        if (!new InboxRows(sql, group, topic).claim(message.inboxIds(), place, message.timeMs())) {
+            return false;
+        }
+        if (message.raw().getFencingToken() != 0 && !lockKey(sql, message)) {
+            throw new RetryLaterException("The group has handled a later delivery of this key.", Duration.ofSeconds(1));
+        }
+        Cached cached = horizons;
+        if (cached.expiry().hasPassed()) {
+            cached = new Cached(new Horizons(sql, group, topic).read(), snapshotExpiry);
+            horizons = cached;
+        }
+        if (message.firstTimeMs() < cached.byQueue().getOrDefault(place.queue(), 0L)) {
+            throw new RejectException(PRUNED);
+        }
+        return true;
+    }
+
+    boolean has(Received message) {
+        return database.query(sql -> new InboxRows(sql, group, topic).has(message.raw().getInboxId()));
+    }
+
+    /** Stores a failed attempt's token, so that a paused consumer cannot apply what has become a dead letter. */
+    void fence(Received message) {
+        if (message.raw().getFencingToken() != 0) {
+            database.update(sql -> lockKey(sql, message));
+        }
+    }
+
+    void cleanKeyLocks() {
+        while (keysLocked.get() >= Sql.IDS_MAX) {
+            cleanedUntil = database.query(sql -> new KeyLocks(sql, group, topic).clean(cleanedUntil));
+            keysLocked.addAndGet(-Sql.IDS_MAX);
+        }
+    }
+
+    private boolean lockKey(Sql sql, Received message) throws SQLException {
+        keysLocked.incrementAndGet();
+        ReceivedMessage raw = message.raw();
+        return new KeyLocks(sql, group, topic).lock(raw.getKeyHash(), raw.getQueue(), raw.getFencingToken());
+    }
+}

@@ -1,0 +1,76 @@
+package tallymq.internal.receiving;
+
+import java.time.Duration;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import tallymq.TallyException;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Settings;
+import tallymq.internal.common.Threads;
+import tallymq.internal.common.Upkeep;
+import tallymq.internal.tables.Database;
+
+/** Starts and stops the listeners, and the upkeep of their tables. */
+public final class Receiver {
+    private static final Duration LAST_CALLS = Duration.ofSeconds(3);
+
+    private final Settings settings;
+    private final Database database;
+    private final Broker broker;
+    private final Problems problems;
+    private final Gate gate;
+    private final Map<String, Running> running = new HashMap<>();
+    private Upkeep upkeep;
+
+    private record Running(Fetcher fetcher, Workers workers) {}
+
+    public Receiver(Settings settings, Database database, Broker broker, Problems problems) {
+        this.settings = settings;
+        this.database = database;
+        this.broker = broker;
+        this.problems = problems;
+        this.gate = new Gate(database.poolSize());
+        this.upkeep = new Upkeep("pruning", 1, problems);
+    }
+
+    public synchronized void listen(Listener listener) {
+        Listener.Options options = listener.options();
+        if (running.containsKey(options.name())) {
+            throw new TallyException("There are two listeners of " + options.name() + ", and each would get only some of the messages. Give one of them its own group.");
+        }
+        var inbox = new Inbox(database, options);
+        inbox.requireTables();
+        Duration keep = settings.keepInbox();
+        Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);
+        var workers = new Workers(options, new Applier(listener, database, inbox, problems), gate, broker, problems);
+        var fetcher = new Fetcher(options, broker, workers, problems);
+        fetcher.start(settings.startup().failFast());
+        workers.startRenewals();
+        running.put(options.name(), new Running(fetcher, workers));
+        upkeep.repeat("Deleting old key locks", Duration.ofSeconds(10), inbox::cleanKeyLocks);
+        if (pruner != null) {
+            upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
+        }
+    }
+
+    /** Stops all listeners. New ones may start afterwards. */
+    public synchronized void stop() {
+        Deadline deadline = Deadline.after(settings.shutdownTimeout());
+        upkeep.stop();
+        List<Workers> workers = running.values().stream().map(Running::workers).toList();
+        List<Fetcher> fetchers = running.values().stream().map(Running::fetcher).toList();
+        workers.forEach(Workers::stopBeginning);
+        fetchers.forEach(Fetcher::stop);
+        Threads.await(() -> fetchers.stream().allMatch(Fetcher::hasStopped), Deadline.after(LAST_CALLS));
+        workers.forEach(Workers::releaseWaiting);
+        Threads.await(() -> workers.stream().allMatch(Workers::isIdle), deadline);
+        workers.forEach(Workers::abort);
+        Threads.await(() -> workers.stream().allMatch(Workers::hasSettled), Deadline.after(LAST_CALLS));
+        running.clear();
+        upkeep = new Upkeep("pruning", 1, problems);
+    }
+}

@@ -1,0 +1,157 @@
+package tallymq.internal.receiving;
+
+import java.lang.System.Logger.Level;
+import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Future;
+import java.util.concurrent.ScheduledExecutorService;
+import java.util.concurrent.TimeUnit;
+import org.jspecify.annotations.Nullable;
+import tallymq.RejectException;
+import tallymq.RetryLaterException;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Threads;
+
+/** Handles a listener's messages on its threads, and reports their outcomes. */
+final class Workers {
+    private static final Duration OUTAGE_PAUSE = Duration.ofSeconds(1);
+    private static final Duration SUSPECT_OUTCOME_WAIT = Duration.ofSeconds(5);
+
+    private final Listener.Options options;
+    private final Applier applier;
+    private final Gate gate;
+    private final Problems problems;
+    private final ScheduledExecutorService timer;
+    private final ExecutorService threads;
+    private final Backlog backlog;
+    private final Leases leases;
+    private final String activity;
+    private @Nullable Future<?> renewals;
+
+    Workers(Listener.Options options, Applier applier, Gate gate, Broker broker, Problems problems) {
+        this.options = options;
+        this.applier = applier;
+        this.gate = gate;
+        this.problems = problems;
+        this.timer = broker.timer();
+        this.threads = Threads.daemons(options.topic(), options.concurrency());
+        this.backlog = new Backlog(options.concurrency());
+        this.leases = new Leases(broker, options.lease(), problems);
+        this.activity = "Handling " + options.name();
+    }
+
+    void startRenewals() {
+        long intervalMs = options.lease().toMillis() / 3;
+        Runnable renew = () -> {
+            leases.release(backlog.removeSurplus());
+            leases.renew();
+        };
+        renewals = timer.scheduleWithFixedDelay(renew, intervalMs, intervalMs, TimeUnit.MILLISECONDS);
+    }
+
+    /** Returns how many messages to fetch. */
+    int awaitRoom() throws InterruptedException {
+        while (leases.count() >= Leases.HELD_MAX) {
+            Thread.sleep(10);
+        }
+        return Math.min(backlog.awaitRoom(), Leases.HELD_MAX - leases.count());
+    }
+
+    void add(List<Received> messages) {
+        if (messages.isEmpty() && isIdle()) {
+            problems.clear(activity);
+        }
+        for (Received message : messages) {
+            leases.hold(message);
+            backlog.add(message);
+            String receipt = message.raw().getReceipt();
+            boolean isSuspect = message.raw().getSuspect();
+            threads.execute(() -> work(receipt, isSuspect));
+        }
+    }
+
+    void stopBeginning() { backlog.close(); }
+
+    void releaseWaiting() { leases.release(backlog.removeWaiting()); }
+
+    boolean isIdle() { return backlog.running().isEmpty(); }
+
+    /** Aborts the handlers that still run, and gives their messages back. */
+    void abort() {
+        List<Received> unfinished = backlog.running();
+        applier.stop();
+        threads.shutdown();
+        leases.release(unfinished);
+        if (renewals != null) {
+            renewals.cancel(false);
+        }
+    }
+
+    boolean hasSettled() { return leases.count() == 0; }
+
+    private void work(String receipt, boolean isSuspect) {
+        if (!backlog.isWaiting(receipt)) {
+            return;
+        }
+        Gate.Pass pass;
+        try {
+            pass = gate.enter(isSuspect, options.lease());
+        } catch (InterruptedException byTheApplication) {
+            threads.execute(() -> work(receipt, isSuspect));
+            return;
+        }
+        try {
+            backlog.begin(receipt).ifPresent(this::handle);
+        } finally {
+            backlog.finish(receipt);
+            gate.leave(pass);
+        }
+    }
+
+    private void handle(Received message) {
+        boolean isSuspect = message.raw().getSuspect();
+        try {
+            if (isSuspect) {
+                leases.beginAttempt(message);
+            }
+            report(message, applier.apply(message));
+        } catch (RuntimeException | Error error) {
+            report(message, new Outcome.Outage(error));
+        }
+        if (isSuspect) {
+            // If the next suspect killed the process before this outcome is stored, both would use an attempt.
+            Threads.await(() -> !leases.holds(message), Deadline.after(SUSPECT_OUTCOME_WAIT));
+        }
+    }
+
+    private void report(Received message, Outcome outcome) {
+        if (outcome instanceof Outcome.Outage outage) {
+            backlog.pause(OUTAGE_PAUSE);
+            leases.release(List.of(message));
+            problems.report(activity, outage.error());
+            return;
+        }
+        problems.clear(activity);
+        if (outcome instanceof Outcome.Failed failed) {
+            leases.fail(message, failed.error());
+            log(message, failed.error());
+        } else {
+            leases.acknowledge(message);
+        }
+    }
+
+    private void log(Received message, Throwable error) {
+        String subject = "The group " + options.group();
+        if (error instanceof RejectException) {
+            Problems.LOG.log(Level.WARNING, subject + " has rejected " + message + ": " + error.getMessage());
+        } else if (error instanceof RetryLaterException) {
+            Problems.LOG.log(Level.INFO, subject + " has postponed " + message + ": " + error.getMessage());
+        } else {
+            Problems.LOG.log(Level.WARNING, subject + " has failed on " + message, error);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+package tallymq.internal.sending;
+
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Set;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.Semaphore;
+import tallymq.TallyException;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Threads;
+import tallymq.internal.tables.Sql;
+import tallymq.v1.BrokerGrpc;
+import tallymq.v1.EndTransactionRequest;
+
+/** Resolves half messages in batches on one thread, and sends the decisions. A check repeats whatever it drops. */
+final class Decider {
+    private static final int WAITING_MAX = 20_000;
+    private static final int CALLS_MAX = 128;
+    /** Each batch costs the database a commit, so a busy sender's next batch gathers for a moment. */
+    private static final long PAUSE_MS = 10;
+
+    private final Broker broker;
+    private final Resolver resolver;
+    private final MarkerCleaner cleaner;
+    private final Problems problems;
+    private final ExecutorService thread;
+    private final BlockingQueue<Half> waiting = new LinkedBlockingQueue<>();
+    /** The ids that wait or are being resolved. */
+    private final Set<String> unresolved = ConcurrentHashMap.newKeySet();
+
+    private final Semaphore calls = new Semaphore(CALLS_MAX);
+
+    Decider(String name, Broker broker, Resolver resolver, MarkerCleaner cleaner, Problems problems) {
+        this.broker = broker;
+        this.resolver = resolver;
+        this.cleaner = cleaner;
+        this.problems = problems;
+        this.thread = Threads.daemons(name, 1);
+        thread.execute(this::run);
+    }
+
+    void submit(Half half) {
+        if (unresolved.size() < WAITING_MAX && unresolved.add(half.id())) {
+            waiting.add(half);
+        }
+    }
+
+    boolean isIdle() { return unresolved.isEmpty() && calls.availablePermits() == CALLS_MAX; }
+
+    void stop() { thread.shutdownNow(); }
+
+    private void run() {
+        try {
+            while (!thread.isShutdown()) {
+                var batch = new ArrayList<Half>();
+                batch.add(waiting.take());
+                waiting.drainTo(batch, Sql.IDS_MAX - 1);
+                resolve(batch);
+                Thread.sleep(PAUSE_MS);
+            }
+        } catch (InterruptedException stopped) {
+            Thread.currentThread().interrupt();
+        }
+    }
+
+    /** A second try gets past a stale connection, sooner than a check would. */
+    private void resolve(List<Half> batch) {
+        for (int tries = 0; tries < 2 && !thread.isShutdown(); tries++) {
+            try {
+                resolver.resolve(batch, this::send);
+                break;
+            } catch (RuntimeException | Error error) {
+                problems.warn("Reading markers", error);
+            }
+        }
+        batch.forEach(half -> unresolved.remove(half.id()));
+    }
+
+    private void send(Half half, boolean commit) {
+        var request = EndTransactionRequest.newBuilder().setTransactionId(half.handle()).build();
+        var method = commit ? BrokerGrpc.getCommitMethod() : BrokerGrpc.getRollbackMethod();
+        calls.acquireUninterruptibly();
+        broker.start(method, request).whenComplete((reply, error) -> {
+            if (error != null) {
+                failed(half, error);
+            } else if (commit) {
+                cleaner.deleteSoon(half.id());
+            }
+            calls.release();
+        });
+    }
+
+    private void failed(Half half, Throwable error) {
+        switch (error instanceof TallyException refusal ? refusal.errorName() : "") {
+            case "ALREADY_COMMITTED" -> {} // Another process has sent the commit, and then deleted the marker.
+            case "ALREADY_ROLLED_BACK" -> MarkerCleaner.reportDisagreement(half.id());
+            default -> problems.warn("Sending a decision", error);
+        }
+    }
+}

@@ -1,0 +1,82 @@
+package tallymq.internal.sending;
+
+import java.sql.SQLException;
+import java.util.Queue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.concurrent.Executor;
+import java.util.concurrent.Semaphore;
+import java.util.concurrent.TimeUnit;
+import tallymq.TallyException;
+import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Identity;
+import tallymq.internal.tables.Lineage;
+import tallymq.internal.tables.Schema;
+import tallymq.internal.tables.Sql;
+
+/** The pool's database, in which checks look for markers. It follows restarts and failovers. */
+final class Home {
+    private static final int FORMER_MAX = 64;
+    private static final long REFRESH_WAIT_MS = 2000;
+
+    private final Database database;
+    private final Executor background;
+    private final Semaphore refreshes = new Semaphore(64);
+    /** The servers that this process has seen replaced. */
+    private final Queue<String> former = new ConcurrentLinkedQueue<>();
+
+    private volatile Identity identity;
+
+    Home(Database database, Executor background) {
+        this.database = database;
+        this.background = background;
+        this.identity = database.query(Home::recordServer);
+    }
+
+    /** Records that the pool's server is the primary now, and returns its identity. */
+    synchronized Identity heartbeat() {
+        Identity found = database.query(Home::recordServer);
+        if (found.name().equals(identity.name()) && !found.id().equals(identity.id())) {
+            former.add(identity.id());
+            if (former.size() > FORMER_MAX) {
+                former.remove();
+            }
+        }
+        identity = found;
+        return found;
+    }
+
+    boolean hasReplaced(String id) { return former.contains(id); }
+
+    /** Returns the id of a transaction's database. Fails if checks would look for its markers elsewhere. */
+    String idOf(Sql sql) throws SQLException {
+        Identity known = identity;
+        if (Identity.readKey(sql).equals(known.key())) {
+            return known.id();
+        }
+        Identity found = Identity.read(sql);
+        if (!found.name().equals(known.name()) || (!found.id().equals(known.id()) && !mayHaveMovedTo(found))) {
+            throw new TallyException(("The transaction runs in %s (%s), but checks look in %s (%s). " + "All transactions must find the same tallymq_txn.").formatted(found.name(), found.id(), known.name(), known.id()));
+        }
+        return found.id();
+    }
+
+    /** Tells a failover from a routing data source. The wait is short: the caller may hold the last connection. */
+    private boolean mayHaveMovedTo(Identity found) {
+        if (!refreshes.tryAcquire()) {
+            return true;
+        }
+        var refresh = CompletableFuture.supplyAsync(this::heartbeat, background);
+        refresh.whenComplete((current, error) -> refreshes.release());
+        return refresh.handle((current, error) -> error != null || current.id().equals(found.id()))
+                .completeOnTimeout(true, REFRESH_WAIT_MS, TimeUnit.MILLISECONDS)
+                .join();
+    }
+
+    private static Identity recordServer(Sql sql) throws SQLException {
+        new Schema(sql).require("tallymq_txn");
+        Identity found = Identity.read(sql);
+        new Lineage(sql, found.id()).heartbeat();
+        return found;
+    }
+}

@@ -1,0 +1,76 @@
+package tallymq.internal.sending;
+
+import com.google.protobuf.ByteString;
+import java.time.Instant;
+import java.util.UUID;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.Semaphore;
+import tallymq.Message;
+import tallymq.TallyException;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Settings;
+import tallymq.v1.BrokerGrpc;
+import tallymq.v1.EndTransactionReply;
+import tallymq.v1.EndTransactionRequest;
+import tallymq.v1.PrepareTransactionReply;
+import tallymq.v1.PrepareTransactionRequest;
+
+/** Stores half messages. It rolls back those whose caller has given up, which would hold back their keys. */
+final class Preparer {
+    /** Beyond this size, abandoned messages are left to checks. */
+    private static final int ABANDONED_KIB_MAX = 8 << 10;
+
+    private final Settings settings;
+    private final Broker broker;
+    private final Semaphore abandonedKib = new Semaphore(ABANDONED_KIB_MAX);
+
+    Preparer(Settings settings, Broker broker) {
+        this.settings = settings;
+        this.broker = broker;
+    }
+
+    Half prepare(Encoded encoded, String derivedFrom, String database) {
+        var request = PrepareTransactionRequest.newBuilder().setProducerGroup(settings.service())
+                .setRequestId(UUID.randomUUID().toString())
+                .setCheckAfterMs((int) settings.checkAfter().toMillis())
+                .setDatabase(database)
+                .addMessages(toProto(encoded).setDerivedFrom(derivedFrom))
+                .build();
+        long nowMs = System.currentTimeMillis();
+        var call = broker.start(BrokerGrpc.getPrepareMethod(), request);
+        try {
+            PrepareTransactionReply reply = Broker.await(call);
+            return new Half(reply.getId(), reply.getTransactionId(), database, nowMs);
+        } catch (TallyException error) {
+            if (error.errorName().isEmpty() || error.isRetryable()) {
+                call.cancel(true);
+                abandon(request);
+            }
+            throw error;
+        }
+    }
+
+    boolean isIdle() { return abandonedKib.availablePermits() == ABANDONED_KIB_MAX; }
+
+    /** No marker will be written. A repeat of the request returns the handle for the rollback. */
+    private void abandon(PrepareTransactionRequest request) {
+        int kib = 32 + (request.getSerializedSize() >> 10);
+        if (abandonedKib.tryAcquire(kib)) {
+            broker.start(BrokerGrpc.getPrepareMethod(), request).thenCompose(this::rollBack).whenComplete((reply, error) -> abandonedKib.release(kib));
+        }
+    }
+
+    private CompletableFuture<EndTransactionReply> rollBack(PrepareTransactionReply prepared) {
+        var request = EndTransactionRequest.newBuilder().setTransactionId(prepared.getTransactionId());
+        return broker.start(BrokerGrpc.getRollbackMethod(), request.build());
+    }
+
+    private static tallymq.v1.Message.Builder toProto(Encoded encoded) {
+        Message message = encoded.message();
+        Instant time = message.deliveryTime();
+        return tallymq.v1.Message.newBuilder().setTopic(message.topic()).setKey(message.key()).setTag(message.tag())
+                .addAllKeys(message.searchKeys()).putAllHeaders(encoded.headers()).setBody(ByteString.copyFrom(encoded.body()))
+                .setDeliveryTimeMs(time == null ? 0 : time.toEpochMilli());
+    }
+}

@@ -1,0 +1,99 @@
+package tallymq.internal.sending;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.Future;
+import tallymq.TallyException;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Settings;
+import tallymq.internal.common.Threads;
+import tallymq.internal.common.Transaction;
+import tallymq.internal.common.Upkeep;
+import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Markers;
+import tallymq.internal.tables.RelayTable;
+import tallymq.internal.tables.Sql;
+
+/**
+ * Each publish prepares a half message and inserts its marker. The marker shares the fate of the rows around it,
+ * through savepoints, caught errors and lost replies. So only the marker decides, never the reported outcome.
+ */
+public final class Sender {
+    private static final int OPEN_MAX = 100_000;
+
+    private final boolean relay;
+    private final Database database;
+    private final Upkeep upkeep;
+    private final Home home;
+    private final Preparer preparer;
+    private final MarkerCleaner cleaner;
+    private final Decider ended;
+    /** Separate, because its fences wait for the open transactions of other processes. */
+    private final Decider checked;
+
+    private final Checks checks;
+    /** The half messages of this process's open transactions. */
+    private final Set<String> open = ConcurrentHashMap.newKeySet();
+
+    public Sender(Settings settings, Database database, Broker broker, Problems problems) {
+        this.relay = settings.relay();
+        this.database = database;
+        upkeep = new Upkeep("upkeep", 2, problems);
+        home = new Home(database, upkeep.executor());
+        preparer = new Preparer(settings, broker);
+        cleaner = new MarkerCleaner(database, broker, settings.service());
+        var resolver = new Resolver(database, home, settings.service(), problems);
+        ended = new Decider("decisions", broker, resolver, cleaner, problems);
+        checked = new Decider("answers", broker, resolver, cleaner, problems);
+        checks = new Checks(settings, broker, this::answer, problems);
+        upkeep.monitor("Reaching the primary database", Duration.ofSeconds(10), home::heartbeat);
+        upkeep.repeat("Deleting markers", Duration.ofSeconds(1), cleaner::deleteConfirmed);
+        upkeep.repeat("Sweeping old markers", Duration.ofMinutes(10), cleaner::sweep);
+    }
+
+    public void publish(Transaction transaction, Encoded encoded) throws SQLException {
+        if (transaction.connection().getAutoCommit()) {
+            throw new TallyException("The connection is in auto-commit mode, so it has no transaction to publish in.");
+        }
+        Sql sql = database.in(transaction);
+        String derivedFrom = transaction.nextDerivation(encoded.message());
+        transaction.verifyBy(unused -> sql.verifyNotAborted());
+        if (relay) {
+            new RelayTable(sql).insert(encoded, derivedFrom);
+            return;
+        }
+        if (open.size() >= OPEN_MAX) {
+            throw new TallyException("The open transactions have " + OPEN_MAX + " messages. Commit more often.");
+        }
+        checks.notePrepare();
+        Half half = preparer.prepare(encoded, derivedFrom, home.idOf(sql));
+        open.add(half.id());
+        transaction.whenEnded(() -> {
+            ended.submit(half);
+            open.remove(half.id());
+        });
+        new Markers(sql).insert(half.id());
+    }
+
+    /** Sends the remaining decisions until the deadline. Checks decide the rest. */
+    public void close(Deadline deadline) {
+        checks.stop();
+        Threads.await(() -> open.isEmpty() && ended.isIdle() && checked.isIdle() && preparer.isIdle(), deadline);
+        ended.stop();
+        checked.stop();
+        Future<?> deletion = upkeep.executor().submit(cleaner::deleteConfirmed);
+        Threads.await(deletion::isDone, deadline);
+        upkeep.stop();
+    }
+
+    private void answer(Half half) {
+        if (!open.contains(half.id())) {
+            checked.submit(half);
+        }
+    }
+}

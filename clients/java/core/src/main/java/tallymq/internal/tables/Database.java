@@ -1,0 +1,114 @@
+package tallymq.internal.tables;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.Map;
+import javax.sql.DataSource;
+import tallymq.TallyException;
+import tallymq.internal.common.Transaction;
+
+/** The application's pool. Only threads that hold no connection run the library's own transactions on it. */
+public final class Database {
+    private static final int SILENCE_MS_MAX = 30_000;
+    private static final Map<String, String> POOL_SIZE_GETTERS = Map.of(
+            "com.zaxxer.hikari.HikariDataSource", "getMaximumPoolSize",
+            "org.apache.commons.dbcp2.BasicDataSource", "getMaxTotal",
+            "org.apache.tomcat.jdbc.pool.DataSource", "getMaxActive",
+            "com.alibaba.druid.pool.DruidDataSource", "getMaxActive");
+
+    private final DataSource pool;
+    private final boolean isPostgres;
+
+    public interface Query<T> {
+        T run(Sql sql) throws SQLException;
+    }
+
+    public interface Update {
+        void run(Sql sql) throws SQLException;
+    }
+
+    public Database(DataSource pool) {
+        this.pool = pool;
+        try (Connection connection = pool.getConnection()) {
+            String product = connection.getMetaData().getDatabaseProductName();
+            isPostgres = product.equals("PostgreSQL");
+            if (!isPostgres && !product.equals("MySQL") && !product.equals("MariaDB")) {
+                throw new TallyException("TallyMQ needs PostgreSQL, MySQL or MariaDB, not " + product + ". A Spring test can set tallymq.mode=test.");
+            }
+        } catch (SQLException error) {
+            throw SqlErrors.explain(error);
+        }
+    }
+
+    public Sql in(Transaction transaction) { return new Sql(transaction.connection(), isPostgres); }
+
+    /** Like {@link #query}, without a result. */
+    public void update(Update update) {
+        query(sql -> {
+            update.run(sql);
+            return true;
+        });
+    }
+
+    /** Commits a transaction at READ COMMITTED that waits at most a second for a lock. It fails on a replica. */
+    public <T> T query(Query<T> query) {
+        try (Connection connection = pool.getConnection();
+                Restore networkTimeout = limitSilence(connection);
+                var scope = new TransactionScope(connection)) {
+            var sql = new Sql(connection, isPostgres);
+            T result;
+            try (Restore lockTimeout = begin(sql)) {
+                result = query.run(sql);
+            }
+            scope.commit();
+            return result;
+        } catch (SQLException error) {
+            throw SqlErrors.explain(error);
+        }
+    }
+
+    /** Returns the most connections of the pool, or Integer.MAX_VALUE if that is unknown. JDBC has no such call. */
+    public int poolSize() {
+        for (var getter : POOL_SIZE_GETTERS.entrySet()) {
+            try {
+                Class<?> type = Class.forName(getter.getKey());
+                if (type.isInstance(pool) || pool.isWrapperFor(type)) {
+                    Object unwrapped = type.isInstance(pool) ? pool : pool.unwrap(type);
+                    int size = (int) type.getMethod(getter.getValue()).invoke(unwrapped);
+                    return size > 0 ? size : Integer.MAX_VALUE;
+                }
+            } catch (ReflectiveOperationException | SQLException anotherKindOfPool) {
+                // Try the next kind.
+            }
+        }
+        return Integer.MAX_VALUE;
+    }
+
+    /** Gives a connection its setting back. */
+    private interface Restore extends AutoCloseable {
+        @Override
+        void close() throws SQLException;
+    }
+
+    private static Restore limitSilence(Connection connection) throws SQLException {
+        int before = connection.getNetworkTimeout();
+        connection.setNetworkTimeout(Runnable::run, SILENCE_MS_MAX);
+        return () -> connection.setNetworkTimeout(Runnable::run, before);
+    }
+
+    private static Restore begin(Sql sql) throws SQLException {
+        String isolation = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE";
+        if (sql.isPostgres()) {
+            sql.execute(isolation + "; SET LOCAL lock_timeout = '1s'");
+            return () -> {};
+        }
+        sql.execute(isolation);
+        sql.execute("START TRANSACTION");
+        Sql.Row settings = sql.row("SELECT @@read_only, @@innodb_lock_wait_timeout");
+        if (!settings.text(0).matches("0|OFF")) {
+            throw new SQLException("The server is read-only, but the pool must reach the primary.");
+        }
+        sql.execute("SET SESSION innodb_lock_wait_timeout = 1");
+        return () -> sql.execute("SET SESSION innodb_lock_wait_timeout = " + settings.number(1));
+    }
+}

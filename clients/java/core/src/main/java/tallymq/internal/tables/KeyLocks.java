@@ -1,0 +1,61 @@
+package tallymq.internal.tables;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.TreeMap;
+
+/**
+ * The rows of tallymq_turn, each with the highest fencing token of a key. An old row may be deleted once its token is
+ * merged into the watermark of its queue, because tokens grow across the whole queue.
+ */
+public record KeyLocks(Sql sql, String group, String topic) {
+    private static final String WATERMARK = "queue ";
+    private static final String OWN = "consumer_group = ? AND topic = ?";
+    private static final Duration KEPT = Duration.ofDays(7);
+
+    /** Locks a key and records a token. Returns false if a later delivery of the key has been handled. */
+    public boolean lock(String keyHash, long queue, long token) throws SQLException {
+        raise(keyHash, queue, token);
+        // FOR UPDATE bypasses an old snapshot. A lock on the watermark would serialize all handlers of the queue.
+        String query = "SELECT token, (SELECT token FROM tallymq_turn WHERE " + OWN + " AND turn = ?) " + "FROM tallymq_turn WHERE " + OWN + " AND turn = ? FOR UPDATE";
+        Sql.Row tokens = sql.row(query, group, topic, WATERMARK + queue, group, topic, keyHash);
+        return Math.max(tokens.number(0), tokens.number(1)) <= token;
+    }
+
+    /** Deletes the unused rows of one page. Returns where the next page starts, which is empty after the last. */
+    public String clean(String after) throws SQLException {
+        long beforeMs = sql.clockMs() - KEPT.toMillis();
+        String query = "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE " + OWN + " AND turn > ? AND turn < ? ORDER BY turn LIMIT " + Sql.IDS_MAX;
+        List<Sql.Row> page = sql.rows(query, group, topic, after, WATERMARK);
+        var old = new ArrayList<String>();
+        var watermarks = new TreeMap<Long, Long>();
+        for (Sql.Row row : page) {
+            if (row.number(3) < beforeMs) {
+                old.add(row.text(0));
+                watermarks.merge(row.number(1), row.number(2), Math::max);
+            }
+        }
+        for (var watermark : watermarks.entrySet()) {
+            raise(WATERMARK + watermark.getKey(), watermark.getKey(), watermark.getValue());
+        }
+        if (!old.isEmpty()) {
+            String stillOld = OWN + " AND changed_ms < ? AND turn IN (" + Sql.repeat("?", old.size()) + ")";
+            sql.deleteByKey("tallymq_turn", stillOld, group, topic, beforeMs, old);
+        }
+        return page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1).text(0);
+    }
+
+    private void raise(String name, long queue, long token) throws SQLException {
+        String onPostgres = """
+                ON CONFLICT (consumer_group, topic, turn) DO UPDATE
+                SET token = excluded.token, changed_ms = excluded.changed_ms
+                WHERE excluded.token > tallymq_turn.token""";
+        String onMySql = """
+                ON DUPLICATE KEY UPDATE changed_ms = IF(VALUES(token) > token, VALUES(changed_ms), changed_ms),
+                  token = GREATEST(token, VALUES(token))""";
+        String insert = "INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms) " + "VALUES (?, ?, ?, ?, ?, " + sql.clock() + ") ";
+        sql.update(insert + (sql.isPostgres() ? onPostgres : onMySql), group, topic, name, queue, token);
+    }
+}

@@ -1,0 +1,65 @@
+package tallymq.internal.tables;
+
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.stream.Collectors;
+
+/** The rows of tallymq_txn. What a query returns counts only once its transaction has committed. */
+public record Markers(Sql sql) {
+    /** The state of a row that records the commit of the application's work. */
+    public static final int MARKER = 1;
+    /** The state of a row that has taken a marker's key, so that the marker can no longer be inserted. */
+    public static final int FENCE = 2;
+
+    private static final String INTO = "tallymq_txn (txn_id, state, created_ms) VALUES ";
+
+    /** Fails if a check has fenced the id. */
+    public void insert(String id) throws SQLException {
+        sql.update("INSERT INTO " + INTO + "(?, 1, " + sql.clock() + ")", id);
+    }
+
+    /** Returns the ids that have a marker, without waiting for open transactions. */
+    public Set<String> find(List<String> ids) throws SQLException {
+        List<String> found = sql.column("SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN " + sql.ids(ids), ids);
+        if (!found.isEmpty()) {
+            replicateReads();
+        }
+        return Set.copyOf(found);
+    }
+
+    /** Fences the ids that have no marker, and returns for each id whether it has one. Waits for open transactions. */
+    public Map<String, Boolean> fence(List<String> ids) throws SQLException {
+        if (insertFences(ids) == 0) {
+            replicateReads();
+        }
+        String query = "SELECT txn_id, state FROM tallymq_txn WHERE txn_id IN " + sql.ids(ids);
+        return sql.rows(query, ids).stream().collect(Collectors.toMap(row -> row.text(0), row -> row.number(1) == MARKER));
+    }
+
+    public void delete(int state, List<String> ids) throws SQLException {
+        if (!ids.isEmpty()) {
+            sql.deleteByKey("tallymq_txn", "state = ? AND txn_id IN " + sql.ids(ids), state, ids);
+        }
+    }
+
+    /** Returns the next page of ids whose age is in a range. */
+    public List<String> page(int state, String after, Duration ageMin, Duration ageMax) throws SQLException {
+        long nowMs = sql.clockMs();
+        String query = "SELECT txn_id FROM tallymq_txn WHERE state = ? AND txn_id > " + sql.id() + " AND created_ms BETWEEN ? AND ? ORDER BY txn_id LIMIT " + Sql.IDS_MAX;
+        return sql.column(query, state, after, nowMs - ageMax.toMillis(), nowMs - ageMin.toMillis());
+    }
+
+    private int insertFences(List<String> ids) throws SQLException {
+        // Sorted, so that concurrent inserts of overlapping ids cannot deadlock.
+        List<String> sorted = ids.stream().sorted().toList();
+        return sql.insertOrIgnore(INTO + Sql.repeat("(?, 2, " + sql.clock() + ")", ids.size()), sorted);
+    }
+
+    private void replicateReads() throws SQLException {
+        List<String> unused = List.of(Sql.randomId());
+        sql.replicateReads(() -> insertFences(unused), () -> delete(FENCE, unused));
+    }
+}

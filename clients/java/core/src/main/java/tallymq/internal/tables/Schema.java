@@ -1,0 +1,73 @@
+package tallymq.internal.tables;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+
+import java.io.IOException;
+import java.io.UncheckedIOException;
+import java.sql.SQLException;
+import java.util.List;
+import java.util.Objects;
+import java.util.regex.Pattern;
+
+/** Creates and verifies the tables. */
+public record Schema(Sql sql) {
+    private static final Pattern CREATED_NAME = Pattern.compile("CREATE (?:TABLE|(?:UNIQUE )?INDEX) IF NOT EXISTS (\\w+)");
+
+    /** Fails unless the tables exist and can be read. */
+    public void require(String... tables) throws SQLException {
+        sql.rows("SELECT 1 FROM " + String.join(", ", tables) + " WHERE 1 = 0");
+    }
+
+    /** Fails if row-level security may hide rows. Setting row_security for the role declares that it hides none. */
+    public void requireUnfiltered(String table) throws SQLException {
+        String hides = """
+                SELECT 1 FROM (
+                  SELECT bool_or(polpermissive) AS shows_some,
+                    bool_or(polpermissive AND pg_get_expr(polqual, polrelid) = 'true')
+                    AND bool_and(polpermissive OR pg_get_expr(polqual, polrelid) = 'true') AS shows_all
+                  FROM pg_policy WHERE polrelid = to_regclass(?) AND polcmd IN ('*', 'r') AND polqual IS NOT NULL
+                    AND EXISTS (SELECT FROM unnest(polroles) AS id
+                      WHERE CASE WHEN id = 0 THEN true ELSE pg_has_role(id, 'USAGE') END)
+                ) AS policies WHERE row_security_active(to_regclass(?)) AND (shows_all OR shows_some AND EXISTS
+                  (SELECT FROM pg_settings WHERE name = 'row_security' AND setting = 'on'
+                    AND source IN ('user', 'database user', 'client', 'session'))) IS NOT TRUE""";
+        if (sql.isPostgres() && sql.exists(hides, table, table)) {
+            throw new SQLException("Row-level security may hide rows of " + table + ". Give the role BYPASSRLS.");
+        }
+    }
+
+    /** Creates what is missing. If nothing is missing, it takes no lock and needs no right to create tables. */
+    public void create() throws SQLException {
+        if (sql.isPostgres() && !pending().isEmpty()) {
+            // The lock's key is "tallymq", as in the other libraries. Processes that start together take turns.
+            sql.execute("SET LOCAL lock_timeout = '25s'");
+            sql.execute("SELECT pg_advisory_xact_lock(x'74616c6c796d71'::bigint)");
+            sql.execute("SET LOCAL lock_timeout = '1s'");
+            sql.execute("""
+                    SELECT set_config('search_path',
+                      relnamespace::regnamespace::text || ', ' || current_setting('search_path'), true)
+                    FROM pg_class WHERE oid = to_regclass('tallymq_txn')""");
+        }
+        for (String statement : pending()) {
+            sql.execute(statement);
+        }
+    }
+
+    private List<String> pending() throws SQLException {
+        List<String> present = sql.column(sql.isPostgres()
+                ? "SELECT relname FROM pg_class WHERE relname ~ '^tallymq_' AND pg_table_is_visible(oid)"
+                : "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()");
+        return script().lines().filter(line -> !line.startsWith("--"))
+                .filter(line -> CREATED_NAME.matcher(line).results().noneMatch(name -> present.contains(name.group(1))))
+                .toList();
+    }
+
+    private String script() {
+        String path = sql.isPostgres() ? "/tallymq/schema/postgresql.sql" : "/tallymq/schema/mysql.sql";
+        try (var stream = Objects.requireNonNull(Schema.class.getResourceAsStream(path), path)) {
+            return new String(stream.readAllBytes(), UTF_8);
+        } catch (IOException error) {
+            throw new UncheckedIOException(error);
+        }
+    }
+}

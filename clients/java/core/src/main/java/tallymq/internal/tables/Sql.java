@@ -1,0 +1,142 @@
+package tallymq.internal.tables;
+
+import java.sql.Connection;
+import java.sql.PreparedStatement;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.Collection;
+import java.util.Collections;
+import java.util.List;
+import java.util.Objects;
+import java.util.UUID;
+
+/** Runs the library's statements in one transaction, on PostgreSQL or else on MySQL or MariaDB. */
+public record Sql(Connection connection, boolean isPostgres) {
+    /** The most rows that one statement names. */
+    public static final int IDS_MAX = 500;
+
+    /** A result's row, in which NULL is an empty string. */
+    record Row(List<String> columns) {
+        String text(int index) { return columns.get(index); }
+
+        long number(int index) { return text(index).isEmpty() ? 0 : Long.parseLong(text(index)); }
+    }
+
+    interface Step {
+        void run() throws SQLException;
+    }
+
+    public long clockMs() throws SQLException { return row("SELECT " + clock()).number(0); }
+
+    /** Gives the transaction a mark that is lost when the transaction ends. */
+    public void mark() throws SQLException {
+        execute(isPostgres ? "SET LOCAL tallymq.open = '1'" : "SAVEPOINT tallymq_open");
+    }
+
+    /** Fails unless the transaction still has its mark, so that COMMIT will keep all of its work. */
+    public void verifyMark() throws SQLException {
+        if (!isPostgres) {
+            execute("RELEASE SAVEPOINT tallymq_open");
+        } else if (!exists("SELECT 1 WHERE current_setting('tallymq.open', true) = '1'")) {
+            throw new SQLException("The transaction has ended early.");
+        }
+    }
+
+    /** Fails if an error has aborted the transaction. PostgreSQL's driver would report its COMMIT as a success. */
+    public void verifyNotAborted() throws SQLException {
+        if (isPostgres) {
+            row("SELECT 1");
+        }
+    }
+
+    void execute(String text) throws SQLException {
+        try (var statement = connection.createStatement()) {
+            statement.execute(text);
+        }
+    }
+
+    /** Returns the number of changed rows. In all methods, a collection stands for one parameter per element. */
+    int update(String text, Object... parameters) throws SQLException {
+        try (var statement = connection.prepareStatement(text)) {
+            bind(statement, parameters);
+            return statement.executeUpdate();
+        }
+    }
+
+    List<Row> rows(String text, Object... parameters) throws SQLException {
+        try (var statement = connection.prepareStatement(text)) {
+            bind(statement, parameters);
+            try (var result = statement.executeQuery()) {
+                int width = result.getMetaData().getColumnCount();
+                var rows = new ArrayList<Row>();
+                while (result.next()) {
+                    var columns = new ArrayList<String>(width);
+                    for (int column = 1; column <= width; column++) {
+                        columns.add(Objects.requireNonNullElse(result.getString(column), ""));
+                    }
+                    rows.add(new Row(columns));
+                }
+                return rows;
+            }
+        }
+    }
+
+    Row row(String text, Object... parameters) throws SQLException {
+        return rows(text, parameters).stream().findFirst().orElseThrow(() -> new SQLException("No row for " + text));
+    }
+
+    List<String> column(String text, Object... parameters) throws SQLException {
+        return rows(text, parameters).stream().map(row -> row.text(0)).toList();
+    }
+
+    boolean exists(String text, Object... parameters) throws SQLException { return !rows(text, parameters).isEmpty(); }
+
+    /** Returns the expression for the database's time in Unix milliseconds. */
+    String clock() {
+        return isPostgres ? "CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS BIGINT)" : "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)";
+    }
+
+    /** Returns a parameter for a CHAR(32) column. PostgreSQL's index needs the column's own type. */
+    String id() { return isPostgres ? "CAST(? AS bpchar)" : "?"; }
+
+    /** Returns the parameters of an IN over a CHAR(32) column. */
+    String ids(Collection<String> ids) { return "(" + repeat(id(), ids.size()) + ")"; }
+
+    int insertOrIgnore(String into, Object... parameters) throws SQLException {
+        return update(isPostgres ? "INSERT INTO " + into + " ON CONFLICT DO NOTHING" : "INSERT IGNORE INTO " + into, parameters);
+    }
+
+    /** Without the hint, MySQL may scan a small table and wait for the rows of open transactions. */
+    void deleteByKey(String table, String condition, Object... parameters) throws SQLException {
+        String start = isPostgres ? "DELETE FROM " + table : "DELETE gone FROM " + table + " AS gone FORCE INDEX (PRIMARY)";
+        update(start + " WHERE " + condition, parameters);
+    }
+
+    /**
+     * Makes COMMIT wait until a synchronous replica has all that the transaction has read, by a write that is taken
+     * back. On MySQL a savepoint would also take the write out of the binary log, so {@code undo} deletes the row.
+     */
+    void replicateReads(Step write, Step undo) throws SQLException {
+        if (isPostgres) {
+            execute("SAVEPOINT tallymq_replicate");
+            write.run();
+            execute("ROLLBACK TO SAVEPOINT tallymq_replicate");
+        } else {
+            write.run();
+            undo.run();
+        }
+    }
+
+    static String repeat(String item, int count) { return String.join(", ", Collections.nCopies(count, item)); }
+
+    static String randomId() { return UUID.randomUUID().toString().replace("-", ""); }
+
+    private static void bind(PreparedStatement statement, Object[] parameters) throws SQLException {
+        int index = 1;
+        for (Object parameter : parameters) {
+            for (Object value : parameter instanceof Collection<?> values ? values : List.of(parameter)) {
+                statement.setObject(index++, value);
+            }
+        }
+    }
+}

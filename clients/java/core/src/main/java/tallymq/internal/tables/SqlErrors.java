@@ -1,0 +1,38 @@
+package tallymq.internal.tables;
+
+import java.sql.SQLException;
+import tallymq.TallyException;
+import tallymq.internal.common.Causes;
+
+/** Classifies errors by PostgreSQL's SQLSTATE or MySQL's error number, through any wrappers. */
+public final class SqlErrors {
+    private SqlErrors() {}
+
+    /** Returns whether a concurrent transaction made this one fail, so that running it again may succeed. */
+    public static boolean isConflict(Throwable error) { return has(error, "40001|40P01|1020|1213"); }
+
+    public static boolean isLocked(Throwable error) { return isConflict(error) || has(error, "55P03|1205"); }
+
+    public static boolean isLostConnection(Throwable error) { return has(error, "08...|57P0.|1053|1927"); }
+
+    static boolean isMissingTable(Throwable error) { return has(error, "42P01|1146"); }
+
+    static boolean isForbidden(Throwable error) { return has(error, "42501|1142|1143"); }
+
+    /** Returns an exception that adds the remedy, if there is one. */
+    public static TallyException explain(SQLException error) {
+        String text = "TallyMQ cannot use the database: ";
+        if (isMissingTable(error)) {
+            text = "A table of TallyMQ is missing. Run `tallymq migrate`, or set tallymq.create-tables: ";
+        } else if (isForbidden(error)) {
+            text = "TallyMQ needs SELECT, INSERT, UPDATE and DELETE on its tables: ";
+        }
+        return new TallyException(text + Causes.describe(error), error);
+    }
+
+    private static boolean has(Throwable error, String codes) {
+        return Causes.of(error, SQLException.class)
+                .map(each -> each.getErrorCode() >= 1000 ? each.getErrorCode() : each.getSQLState())
+                .anyMatch(code -> String.valueOf(code).matches(codes));
+    }
+}

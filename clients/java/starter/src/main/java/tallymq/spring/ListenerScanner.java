@@ -1,0 +1,119 @@
+package tallymq.spring;
+
+import java.lang.System.Logger.Level;
+import java.lang.reflect.Method;
+import java.lang.reflect.Type;
+import java.time.Duration;
+import java.util.Collections;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.stream.Stream;
+import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
+import org.springframework.aop.scope.ScopedProxyUtils;
+import org.springframework.aop.support.AopUtils;
+import org.springframework.beans.factory.annotation.BeanFactoryAnnotationUtils;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.core.GenericTypeResolver;
+import org.springframework.core.MethodIntrospector;
+import org.springframework.core.annotation.AnnotatedElementUtils;
+import org.springframework.scheduling.annotation.Async;
+import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.TransactionManager;
+import org.springframework.transaction.annotation.AnnotationTransactionAttributeSource;
+import org.springframework.transaction.interceptor.TransactionAttribute;
+import org.springframework.transaction.support.DefaultTransactionDefinition;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+import tallymq.Delivery;
+import tallymq.Message;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Require;
+
+/** Finds the listeners of all beans, including lazy ones. It refuses a method that would work outside the inbox. */
+record ListenerScanner(ConfigurableApplicationContext context, TallyProperties properties, String service) {
+    private static final Set<Integer> JOINING_PROPAGATIONS = Set.of(TransactionDefinition.PROPAGATION_REQUIRED, TransactionDefinition.PROPAGATION_MANDATORY, TransactionDefinition.PROPAGATION_SUPPORTS);
+
+    List<ListenerMethod> scan() {
+        var found = new LinkedHashMap<String, ListenerMethod>();
+        for (String name : context.getBeanNamesForType(Object.class)) {
+            Class<?> type = AutoProxyUtils.determineTargetClass(context.getBeanFactory(), name);
+            if (type == null || ScopedProxyUtils.isScopedTarget(name)) {
+                continue;
+            }
+            annotatedMethods(type).forEach((method, annotation) -> {
+                ListenerMethod listener = describe(context.getBean(name), type, method, annotation);
+                boolean isFirst = found.put(listener.options().name(), listener) == null;
+                require(isFirst, method, "shares its topic and group with another listener; give it its own group");
+            });
+        }
+        return List.copyOf(found.values());
+    }
+
+    private ListenerMethod describe(Object bean, Class<?> type, Method method, TallyListener annotation) {
+        List<Type> parameters = Stream.of(method.getGenericParameterTypes()).map(parameter -> GenericTypeResolver.resolveType(parameter, type)).toList();
+        int payloads = parameters.size() - Collections.frequency(parameters, Delivery.class);
+        require(!parameters.isEmpty() && payloads <= 1 && !parameters.contains(Message.class), method, "must take a payload, a Delivery, or both");
+        boolean isAsync = AnnotatedElementUtils.hasAnnotation(method, Async.class) || AnnotatedElementUtils.hasAnnotation(type, Async.class);
+        require(method.getReturnType() == void.class && !isAsync, method, "must return void, and must not be @Async");
+        Method invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
+        ReflectionUtils.makeAccessible(invocable);
+        TransactionDefinition definition = definition(type, method);
+        return new ListenerMethod(bean, invocable, parameters, options(annotation, definition), definition);
+    }
+
+    private TransactionDefinition definition(Class<?> type, Method method) {
+        var definition = new DefaultTransactionDefinition();
+        definition.setName(ClassUtils.getQualifiedMethodName(method));
+        var source = new AnnotationTransactionAttributeSource(false);
+        source.setEmbeddedValueResolver(this::resolve);
+        TransactionAttribute declared = source.getTransactionAttribute(method, type);
+        if (declared != null) {
+            boolean joins = JOINING_PROPAGATIONS.contains(declared.getPropagationBehavior()) && !declared.isReadOnly();
+            require(joins, method, "must join the inbox's transaction, but its @Transactional has " + declared);
+            require(usesOurManager(declared), method, "has a @Transactional with another transaction manager");
+            definition.setIsolationLevel(declared.getIsolationLevel());
+            definition.setTimeout(declared.getTimeout());
+        }
+        return definition;
+    }
+
+    private boolean usesOurManager(TransactionAttribute declared) {
+        if (context.getBeanNamesForType(TransactionManager.class).length <= 1) {
+            return true;
+        }
+        String qualifier = declared.getQualifier();
+        TransactionManager used = qualifier == null || qualifier.isEmpty()
+                ? context.getBean(TransactionManager.class)
+                : BeanFactoryAnnotationUtils.qualifiedBeanOfType(context.getBeanFactory(), TransactionManager.class, qualifier);
+        return used.equals(Managers.find(context, properties.transactionManager()).getBeanInstance());
+    }
+
+    private Listener.Options options(TallyListener annotation, TransactionDefinition definition) {
+        TallyProperties.ListenerDefaults defaults = properties.listener();
+        String group = annotation.group().isEmpty() ? service : resolve(annotation.group());
+        int concurrency = annotation.concurrency() == 0 ? defaults.concurrency() : annotation.concurrency();
+        int maxAttempts = annotation.maxAttempts() == 0 ? defaults.maxAttempts() : annotation.maxAttempts();
+        // Spring gets a second to cancel a running statement, before the library closes the connection.
+        Duration timeout = Duration.ofSeconds(definition.getTimeout() < 0 ? 0 : definition.getTimeout() + 1L);
+        var retries = new Listener.Retries(maxAttempts, defaults.minBackoff(), defaults.maxBackoff());
+        return new Listener.Options(resolve(annotation.topic()), group, resolve(annotation.tags()), concurrency, defaults.lease(), timeout, retries);
+    }
+
+    private String resolve(String text) { return context.getEnvironment().resolveRequiredPlaceholders(text); }
+
+    private static Map<Method, TallyListener> annotatedMethods(Class<?> type) {
+        MethodIntrospector.MetadataLookup<TallyListener> lookup = method -> AnnotatedElementUtils.findMergedAnnotation(method, TallyListener.class);
+        try { return MethodIntrospector.selectMethods(type, lookup); } catch (IllegalStateException missingClass) {
+            // A library's bean may have methods that name an optional dependency.
+            Problems.LOG.log(Level.INFO, "The methods of " + type + " cannot be searched for listeners.");
+            return Map.of();
+        }
+    }
+
+    private static void require(boolean condition, Method method, String problem) {
+        Require.that(condition, "the listener " + ClassUtils.getQualifiedMethodName(method) + " " + problem);
+    }
+}

@@ -1,0 +1,139 @@
+package tallymq.spring;
+
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.function.Consumer;
+import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
+import org.springframework.core.PriorityOrdered;
+import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import tallymq.TallyException;
+import tallymq.internal.common.Transaction;
+
+/** One Spring transaction. As a synchronization, it is suspended and resumed with that transaction. */
+final class OpenTransaction implements TransactionSynchronization, PriorityOrdered {
+    /** The packages from which a JPA provider calls entity listeners. */
+    private static final List<String> PROVIDER_PACKAGES = List.of("org.hibernate.action.", "org.hibernate.engine.", "org.hibernate.event.", "org.hibernate.jpa.event.", "org.eclipse.persistence.internal.");
+
+    private final PlatformTransactionManager manager;
+    private final TransactionStatus status;
+    private final List<Object> savepointsAfterFailure = new ArrayList<>();
+    private @Nullable Transaction transaction;
+    private boolean isCommitting;
+    private boolean hasCommitted;
+
+    OpenTransaction(PlatformTransactionManager manager, TransactionStatus status) {
+        this.manager = manager;
+        this.status = status;
+    }
+
+    static <T> Optional<T> find(Class<T> type) {
+        if (!TransactionSynchronizationManager.isSynchronizationActive()) {
+            return Optional.empty();
+        }
+        return TransactionSynchronizationManager.getSynchronizations().stream().filter(type::isInstance).map(type::cast).findFirst();
+    }
+
+    static OpenTransaction current() {
+        OpenTransaction open = find(OpenTransaction.class).orElseThrow(() -> new TallyException("This thread has no open transaction, so the message is not sent. " + "Publish inside a @Transactional method that is called from another bean."));
+        if (open.hasCommitted) {
+            throw new TallyException("The transaction has committed already, so the message is not sent. " + "Publish before the commit, or in a new transaction with REQUIRES_NEW.");
+        }
+        return open;
+    }
+
+    /** Returns the library's view of the transaction, which must run on this pool. */
+    Transaction on(DataSource pool) {
+        if (!Managers.poolOf(manager).equals(pool) || !(TransactionSynchronizationManager.getResource(pool) instanceof ConnectionHolder holder)) {
+            throw new TallyException("The transaction has no connection of TallyMQ's data source, so the message is " + "not sent. See tallymq.transaction-manager.");
+        }
+        if (transaction == null) {
+            transaction = new Transaction(holder.getConnection());
+        }
+        return transaction;
+    }
+
+    /** Writes the pending changes of entities, because a key's order needs the row's lock before the prepare. */
+    private void beforePublish() {
+        if (status.isReadOnly()) {
+            throw new TallyException("The transaction is read-only, so the message is not sent.");
+        }
+        if (Managers.isJpa(manager) && !isInEntityListener()) {
+            status.flush();
+        }
+    }
+
+    /** Runs just before the commit of this transaction, or of a savepoint in it. */
+    void confirm(TransactionExecution committing) {
+        if (committing.equals(status)) {
+            isCommitting = true;
+            if (transaction != null) { transaction.confirm(); }
+        }
+    }
+
+    /** Runs a publish on a pool. If the publish fails, the transaction cannot commit. */
+    void publish(DataSource pool, Consumer<Transaction> publish) {
+        Transaction own = on(pool);
+        try {
+            own.publishing(() -> {
+                beforePublish();
+                publish.accept(own);
+            });
+        } catch (RuntimeException | Error error) {
+            if (isCommitting) {
+                preventCommit(own.connection(), error);
+            }
+            throw error;
+        }
+    }
+
+    /** An entity listener in the commit's own flush may catch the error, and no callback follows that flush. */
+    private static void preventCommit(Connection connection, Throwable cause) {
+        try {
+            connection.abort(Runnable::run);
+        } catch (SQLException error) {
+            cause.addSuppressed(error);
+        }
+    }
+
+    @Override
+    public void savepoint(Object savepoint) {
+        if (transaction != null && transaction.failedPublish() != null) {
+            savepointsAfterFailure.add(savepoint);
+        }
+    }
+
+    @Override
+    public void savepointRollback(Object savepoint) {
+        if (transaction != null && !savepointsAfterFailure.contains(savepoint)) {
+            transaction.forgetFailedPublish();
+        }
+    }
+
+    @Override
+    public void afterCommit() { hasCommitted = true; }
+
+    /** Ignores the reported status, which can be wrong in both directions. */
+    @Override
+    public void afterCompletion(int reportedStatus) {
+        if (transaction != null) {
+            transaction.end();
+        }
+    }
+
+    @Override
+    public int getOrder() { return HIGHEST_PRECEDENCE; }
+
+    /** A flush is not reentrant, and JPA has no call that tells whether one is running. */
+    private static boolean isInEntityListener() {
+        return StackWalker.getInstance().walk(frames -> frames.anyMatch(frame -> PROVIDER_PACKAGES.stream().anyMatch(frame.getClassName()::startsWith)));
+    }
+}

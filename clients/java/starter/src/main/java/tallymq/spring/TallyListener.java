@@ -1,0 +1,43 @@
+package tallymq.spring;
+
+import java.lang.annotation.Documented;
+import java.lang.annotation.ElementType;
+import java.lang.annotation.Retention;
+import java.lang.annotation.RetentionPolicy;
+import java.lang.annotation.Target;
+
+/**
+ * Makes a bean's method the handler of a topic. The method runs in a Spring transaction that holds the message's inbox
+ * row, so its changes and publishes take effect exactly once. Every {@code Throwable} rolls back and fails the attempt;
+ * see {@link tallymq.RejectException} and {@link tallymq.RetryLaterException}.
+ *
+ * <p>The method returns void, and takes the payload, a {@link tallymq.Delivery}, or both. A {@code byte[]} or
+ * {@code String} gets the body as it is, and any other type is read from JSON. An optional {@code @Transactional} sets
+ * the isolation level and the timeout. Text attributes may contain property placeholders.
+ *
+ * <pre>
+ * &#64;TallyListener(topic = "transfers", concurrency = 8)
+ * public void credit(Transfer transfer) {
+ *     accounts.credit(transfer.to(), transfer.amount());
+ * }
+ * </pre>
+ */
+@Documented
+@Retention(RetentionPolicy.RUNTIME)
+@Target(ElementType.METHOD)
+public @interface TallyListener {
+    /** The topic. */
+    String topic();
+
+    /** The consumer group, by default the service's name. Each group gets every message. */
+    String group() default "";
+
+    /** The group's filter, such as {@code "paid || refunded"}. By default, the broker keeps the stored filter. */
+    String tags() default "";
+
+    /** How many messages this process handles at once, by default {@code tallymq.listener.concurrency}. */
+    int concurrency() default 0;
+
+    /** The attempts before a message becomes a dead letter, by default {@code tallymq.listener.max-attempts}. */
+    int maxAttempts() default 0;
+}

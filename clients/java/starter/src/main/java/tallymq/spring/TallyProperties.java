@@ -1,0 +1,93 @@
+package tallymq.spring;
+
+import java.time.Duration;
+import java.util.List;
+import org.jspecify.annotations.Nullable;
+import org.springframework.boot.context.properties.ConfigurationProperties;
+import org.springframework.boot.context.properties.bind.DefaultValue;
+import org.springframework.boot.ssl.SslBundles;
+import org.springframework.context.ApplicationContext;
+import tallymq.internal.common.Require;
+import tallymq.internal.common.Settings;
+
+/**
+ * The settings under {@code tallymq}. The build turns these comments into the metadata for IDEs.
+ *
+ * @param service Producer group and default consumer group, shared by all processes on this database. Defaults to
+ *     spring.application.name.
+ * @param nodes The host:port of each node, gateway or load balancer.
+ * @param token Access key or JWT.
+ * @param mode How messages are sent.
+ * @param topics Topics to create if they are missing.
+ * @param createTables Whether to create missing tables at the start.
+ * @param failFast Whether the start waits for the broker, and fails on its errors.
+ * @param transactionManager Bean name of the transaction manager, if there are several.
+ * @param timeout How long a call to the broker may take, with its retries.
+ * @param checkAfter Time from a publish to the broker's first check.
+ * @param shutdownTimeout How long a shutdown waits before it aborts listeners.
+ * @param keepInbox Age at which inbox rows are pruned. By default they are kept for ever.
+ */
+@ConfigurationProperties(prefix = "tallymq", ignoreUnknownFields = false)
+record TallyProperties(
+        @Nullable String service,
+        @DefaultValue("127.0.0.1:7070") List<String> nodes,
+        @Nullable String token,
+        @DefaultValue Ssl ssl,
+        @DefaultValue("half") Mode mode,
+        @DefaultValue List<Topic> topics,
+        boolean createTables,
+        @DefaultValue("true") boolean failFast,
+        @Nullable String transactionManager,
+        @DefaultValue("15s") Duration timeout,
+        @DefaultValue("6s") Duration checkAfter,
+        @DefaultValue("20s") Duration shutdownTimeout,
+        @Nullable Duration keepInbox,
+        @DefaultValue ListenerDefaults listener) {
+
+    enum Mode { HALF, RELAY, TEST }
+
+    enum Order { NONE, KEY }
+
+    /**
+     * TLS.
+     *
+     * @param enabled Whether to use TLS with the JVM's trusted authorities. A bundle turns TLS on too.
+     * @param bundle Name of the SSL bundle with the authority, and optionally the client's certificate.
+     */
+    record Ssl(boolean enabled, @Nullable String bundle) {}
+
+    record Topic(@DefaultValue("") String name, @DefaultValue("none") Order order, int queues, @DefaultValue("0") Duration retention) {}
+
+    /**
+     * The defaults of all listeners.
+     *
+     * @param concurrency How many messages each listener handles at once.
+     * @param lease How long the messages of a dead process wait for redelivery.
+     * @param maxAttempts Attempts before a message becomes a dead letter. 0 keeps the broker's value, initially 16.
+     * @param minBackoff Pause before the second attempt, which then doubles. 0 keeps the broker's value, initially 1s.
+     * @param maxBackoff Longest pause between attempts. 0 keeps the broker's value, initially 5m.
+     */
+    record ListenerDefaults(@DefaultValue("4") int concurrency, @DefaultValue("30s") Duration lease, int maxAttempts, @DefaultValue("0") Duration minBackoff, @DefaultValue("0") Duration maxBackoff) {}
+
+    Settings toSettings(ApplicationContext context) {
+        String name = service != null ? service : context.getEnvironment().getProperty("spring.application.name", "");
+        Require.that(!name.isEmpty(), "set tallymq.service or spring.application.name");
+        String secret = token == null ? "" : token;
+        var cluster = new Settings.Cluster(nodes, tls(context), secret.isEmpty() ? null : () -> secret, timeout);
+        List<Settings.Topic> declared = topics.stream().map(topic -> new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention())).toList();
+        var startup = new Settings.Startup(createTables, declared, failFast);
+        return new Settings(name, cluster, startup, mode == Mode.RELAY, checkAfter, keepInbox, shutdownTimeout);
+    }
+
+    /** Leaves out the token. */
+    @Override
+    public String toString() { return "TallyProperties" + nodes; }
+
+    private Settings.@Nullable Tls tls(ApplicationContext context) {
+        if (ssl.bundle() == null) {
+            return ssl.enabled() ? new Settings.Tls(null, null) : null;
+        }
+        var managers = context.getBean(SslBundles.class).getBundle(ssl.bundle()).getManagers();
+        return new Settings.Tls(managers.getKeyManagerFactory(), managers.getTrustManagerFactory());
+    }
+}

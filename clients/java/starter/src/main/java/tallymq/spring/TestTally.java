@@ -1,0 +1,153 @@
+package tallymq.spring;
+
+import java.lang.System.Logger.Level;
+import java.util.ArrayList;
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.Queue;
+import java.util.UUID;
+import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.stream.Stream;
+import org.springframework.boot.context.properties.EnableConfigurationProperties;
+import org.springframework.context.ConfigurableApplicationContext;
+import org.springframework.context.annotation.Import;
+import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionManager;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.util.ClassUtils;
+import org.springframework.util.ReflectionUtils;
+import tallymq.Delivery;
+import tallymq.Message;
+import tallymq.Tally;
+import tallymq.TallyException;
+import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
+import tallymq.internal.common.Require;
+
+/**
+ * The {@link Tally} bean of tests, which needs no broker, no tables and no particular database. Set
+ * {@code tallymq.mode=test}, or add {@code @Import(TestTally.class)}, which also works in a test slice.
+ *
+ * <pre>{@code
+ * payments.pay("lilei", "hanmeimei", 100);
+ * assertThat(tally.published()).extracting(Message::payload).containsExactly(new Transfer("hanmeimei", 100));
+ * tally.deliver(tally.published().get(0));
+ * }</pre>
+ *
+ * <p>It follows Spring's transactions, and requires one if the context has a transaction manager.
+ */
+@Import(TransactionTracker.class)
+@EnableConfigurationProperties(TallyProperties.class)
+public final class TestTally implements Tally {
+    private final ConfigurableApplicationContext context;
+    private final TallyProperties properties;
+    private final Queue<Message> committed = new ConcurrentLinkedQueue<>();
+
+    TestTally(ConfigurableApplicationContext context, TallyProperties properties) {
+        Require.that(ClassUtils.isPresent("org.springframework.test.context.TestContext", context.getClassLoader()), "the test mode sends nothing, so it runs only with spring-test on the class path");
+        Problems.LOG.log(Level.WARNING, "TallyMQ is in test mode, and sends and receives nothing.");
+        this.context = context;
+        this.properties = properties;
+    }
+
+    @Override
+    public void publish(Message message) {
+        if (!hasManager()) {
+            encode(message);
+            committed.add(message);
+            return;
+        }
+        OpenTransaction.current().publish(Managers.poolOf(manager()), transaction -> {
+            encode(message);
+            OpenTransaction.find(Pending.class).orElseGet(this::register).messages.add(message);
+        });
+    }
+
+    /** Returns the messages of committed transactions, and then those of this thread's open transaction. */
+    public List<Message> published() {
+        var all = new ArrayList<>(committed);
+        OpenTransaction.find(Pending.class).ifPresent(pending -> all.addAll(pending.messages));
+        return List.copyOf(all);
+    }
+
+    /** Forgets the published messages. Tests that share a context also share this bean. */
+    public void clear() {
+        committed.clear();
+        OpenTransaction.find(Pending.class).ifPresent(pending -> pending.messages.clear());
+    }
+
+    /**
+     * Encodes a message and calls its listeners on this thread, each in a new transaction or else in the test's own.
+     * It throws what a listener throws, and wraps a checked exception in an UndeclaredThrowableException.
+     *
+     * @throws IllegalArgumentException if no listener takes the message's topic and tag
+     */
+    public void deliver(Message message) {
+        Encoded encoded = encode(message);
+        String id = UUID.randomUUID().toString().replace("-", "");
+        var delivery = new Delivered(id, message.topic(), message.key(), message.tag(), encoded.headers(), encoded.body(), 1);
+        List<ListenerMethod> listeners = new ListenerScanner(context, properties, "test").scan().stream().filter(listener -> takes(listener.options(), message)).toList();
+        Require.that(!listeners.isEmpty(), "no listener takes " + message);
+        try {
+            for (ListenerMethod listener : listeners) {
+                Managers.Work work = () -> listener.invoke(delivery, Json.of(context));
+                if (hasManager()) {
+                    Managers.run(manager(), listener.definition(), work);
+                } else {
+                    work.run();
+                }
+            }
+        } catch (Exception error) {
+            ReflectionUtils.rethrowRuntimeException(error);
+        }
+    }
+
+    private Encoded encode(Message message) {
+        boolean needsKey = properties.topics().stream().anyMatch(topic -> topic.name().equals(message.topic()) && topic.order() == TallyProperties.Order.KEY);
+        if (needsKey && message.key().isEmpty()) {
+            throw new TallyException("The topic " + message.topic() + " is ordered by key, so a message needs a key.");
+        }
+        return Encoded.of(message, Json.of(context).writer());
+    }
+
+    private boolean hasManager() { return context.getBeanNamesForType(TransactionManager.class).length > 0; }
+
+    private PlatformTransactionManager manager() { return Managers.find(context, properties.transactionManager()).getBeanInstance(); }
+
+    private Pending register() {
+        var pending = new Pending();
+        TransactionSynchronizationManager.registerSynchronization(pending);
+        return pending;
+    }
+
+    private static boolean takes(Listener.Options options, Message message) {
+        return options.topic().equals(message.topic()) && Stream.of(options.tags().split("\\|\\|")).map(String::strip).anyMatch(tag -> tag.isEmpty() || tag.equals("*") || tag.equals(message.tag()));
+    }
+
+    @SuppressWarnings("ArrayRecordComponent") // It is never compared.
+    private record Delivered(String id, String topic, String key, String tag, Map<String, String> headers, byte[] body, int attempt) implements Delivery {}
+
+    /** The messages of one transaction. */
+    private final class Pending implements TransactionSynchronization {
+        final List<Message> messages = new ArrayList<>();
+        private final Map<Object, Integer> countsBySavepoint = new HashMap<>();
+
+        @Override
+        public void savepoint(Object savepoint) { countsBySavepoint.put(savepoint, messages.size()); }
+
+        @Override
+        public void savepointRollback(Object savepoint) {
+            messages.subList(countsBySavepoint.getOrDefault(savepoint, 0), messages.size()).clear();
+        }
+
+        @Override
+        public void afterCompletion(int status) {
+            if (status == STATUS_COMMITTED) {
+                committed.addAll(messages);
+            }
+        }
+    }
+}

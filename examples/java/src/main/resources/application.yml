@@ -1,0 +1,11 @@
+spring:
+  application.name: bank
+  datasource.url: ${JDBC_URL}
+
+bank.topic: transfers
+
+tallymq:
+  create-tables: true
+  topics:
+    - name: ${bank.topic}
+      order: key

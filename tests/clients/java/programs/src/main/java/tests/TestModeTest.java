@@ -1,0 +1,73 @@
+package tests;
+
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+
+import java.io.IOException;
+import java.util.Map;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.boot.autoconfigure.AutoConfigurations;
+import org.springframework.boot.autoconfigure.EnableAutoConfiguration;
+import org.springframework.boot.builder.SpringApplicationBuilder;
+import org.springframework.boot.test.context.FilteredClassLoader;
+import org.springframework.boot.test.context.runner.ApplicationContextRunner;
+import org.springframework.transaction.support.TransactionTemplate;
+import tallymq.Message;
+import tallymq.Tally;
+import tallymq.spring.TallyAutoConfiguration;
+import tallymq.spring.TallyListener;
+import tallymq.spring.TestTally;
+
+/** Testing without a broker, in a whole Boot application on H2 and in a slice. */
+class TestModeTest {
+    record Order(String item) {}
+
+    @EnableAutoConfiguration
+    static class Application {}
+
+    static class Shop {
+        @Autowired Tally tally;
+
+        @TallyListener(topic = "orders")
+        void ship(Order order) throws IOException {
+            tally.publish("parcels", "k", order);
+            if (order.item().isEmpty()) {
+                throw new IOException("nothing to ship");
+            }
+        }
+    }
+
+    @Test
+    void messagesFollowTheirTransactions() {
+        try (var context = new SpringApplicationBuilder(Application.class, Shop.class).run("--tallymq.mode=test")) {
+            TestTally tally = context.getBean(TestTally.class);
+            Message parcel = Message.of("parcels", new Order("tea")).withKey("k");
+            tally.deliver(Message.of("orders", Map.of("item", "tea")));
+            assertThatThrownBy(() -> tally.deliver(Message.of("orders", new Order("")))).hasRootCauseMessage("nothing to ship");
+            assertThatThrownBy(() -> tally.publish(parcel)).hasMessageContaining("no open transaction");
+            assertThatThrownBy(() -> tally.deliver(parcel)).hasMessageContaining("no listener");
+            assertThat(tally.published()).containsExactly(parcel);
+            tally.clear();
+            context.getBean(TransactionTemplate.class).executeWithoutResult(status -> {
+                tally.publish(parcel);
+                Object savepoint = status.createSavepoint();
+                tally.publish(parcel);
+                status.rollbackToSavepoint(savepoint);
+                assertThat(tally.published()).hasSize(1);
+                status.setRollbackOnly();
+            });
+            assertThat(tally.published()).isEmpty();
+        }
+    }
+
+    @Test
+    void anImportNeedsNoDatabase() {
+        var runner = new ApplicationContextRunner().withUserConfiguration(TestTally.class, Shop.class).withConfiguration(AutoConfigurations.of(TallyAutoConfiguration.class));
+        runner.run(context -> {
+            context.getBean(TestTally.class).deliver(Message.of("orders", new Order("tea")));
+            assertThat(context.getBean(TestTally.class).published()).hasSize(1);
+        });
+        runner.withClassLoader(new FilteredClassLoader("org.springframework.test")).run(context -> assertThat(context).getFailure().hasStackTraceContaining("only with spring-test"));
+    }
+}

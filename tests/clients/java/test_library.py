@@ -1,0 +1,116 @@
+"""Runs the JUnit tests in programs/ and the example against real nodes and databases, and inspects the jars."""
+
+import json
+import os
+import subprocess
+import sys
+import zipfile
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+import tallymq
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.identity import identify
+from tests.support import java, toolchains
+from tests.support.credentials import enable_authorization
+from tests.support.forks import run_cli
+from tests.support.nodes import Cluster
+from tests.support.servers import MariaDb, MySql, Postgres
+from tests.support.waiting import wait_for
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_java, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
+RUN_S = 180
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
+        made.start()
+        yield made
+
+
+def assert_junit_passes(boot, classes, cluster, server, **variables):
+    _, *arguments = java.program("org.junit.platform.console.ConsoleLauncher", boot)
+    selection = [f"--select-class=tests.{name}Test" for name in classes.split()]
+    environment = {
+        "TEST_NODES": cluster.addresses,
+        "TEST_DATABASE": java.jdbc_url(server),
+        "TEST_CLI": str(Path(sys.executable).with_name("tallymq")),
+    }
+    options = ["execute", "--fail-if-no-tests", "--disable-ansi-colors", *selection]
+    assert " 0 tests failed" in toolchains.run(java.PROGRAMS, "java", *arguments, *options, **environment, **variables)
+
+
+@pytest.mark.parametrize(
+    ("boot", "database"),
+    [
+        (java.BOOT_4, Postgres),
+        (java.BOOT_3, MariaDb),
+        pytest.param(java.BOOT_3, Postgres, marks=pytest.mark.soak),
+        pytest.param(java.BOOT_4, MariaDb, marks=pytest.mark.soak),
+        pytest.param(java.BOOT_4, MySql, marks=[pytest.mark.soak, pytest.mark.needs_mysql]),
+    ],
+)
+def test_the_situations_and_the_starter(cluster, boot, database):
+    with database() as server, server.connect() as db, db.cursor() as cursor:
+        assert_junit_passes(boot, "Situations Starter Listener TestMode", cluster, server)
+        # Python can answer the checks of Java only if both name the database alike.
+        stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
+        cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")
+        assert list(cursor.fetchall()) == [("server {:016x} {:016x}".format(*stamp),)]
+
+
+@pytest.mark.soak
+def test_tls_and_tokens(tmp_path):
+    with Cluster.create(tmp_path, operator="operator") as secure, Postgres() as server:
+        secure.start()
+        variables = {"TEST_TOKEN": enable_authorization(secure), "TEST_CERTIFICATES": str(tmp_path / "certs")}
+        assert_junit_passes(java.BOOT_4, "Secure", secure, server, **variables)
+
+
+@pytest.mark.soak
+def test_the_example_works_with_the_tools(cluster):
+    bank = java.command(java.build_example(), "bank.Bank")
+
+    def cli(*words):
+        ran = run_cli(*words, "--server", cluster.addresses)
+        assert ran.returncode == 0, ran.stdout + ran.stderr
+        return ran.stdout
+
+    with Postgres() as server, server.connect() as db, ExitStack() as stack:
+
+        def is_credited():
+            return db.execute("SELECT balance FROM account ORDER BY id").fetchall() == [(1100,), (900,)]
+
+        db.execute((toolchains.EXAMPLES / "accounts.sql").read_text("utf-8"))
+        environment = os.environ | {"JDBC_URL": java.jdbc_url(server), "TALLYMQ_NODES": cluster.addresses}
+        receiver = stack.enter_context(subprocess.Popen([*bank, "--spring.profiles.active=receive"], env=environment))
+        stack.callback(receiver.kill)
+        subprocess.run([*bank, "send", "lilei", "hanmeimei", "100"], env=environment, check=True, timeout=RUN_S)
+        wait_for("the credit", is_credited, RUN_S)
+        cli("doctor", server.url)
+        assert "Found 1 message" in cli("message", "trace", "hanmeimei", "--from", server.url, "--inbox", server.url)
+        reconcile = ("reconcile", "bank", "transfers", "--inbox", server.url)
+        cli(*reconcile)
+        db.execute("DELETE FROM tallymq_inbox; UPDATE account SET balance = 1000 WHERE id = 'hanmeimei'")
+        cli(*reconcile, "--repair")
+        wait_for("the repaired credit", is_credited, RUN_S)
+
+
+def test_the_jars_have_only_private_classes_and_describe_each_setting():
+    java.install_library()
+    with zipfile.ZipFile(java.LIBRARY / f"core/target/tallymq-core-{tallymq.__version__}.jar") as jar:
+        names = [name for name in jar.namelist() if not name.endswith("/")]
+    exposed = [name for name in names if name.endswith(".class") or name.startswith("META-INF/services/")]
+    assert [name for name in exposed if not name.startswith(("tallymq/", "META-INF/services/tallymq.shaded."))] == []
+    assert [name for name in exposed if name.startswith("tallymq/v1/")] == []
+
+    metadata = java.LIBRARY / "starter/target/classes/META-INF/spring-configuration-metadata.json"
+    settings = json.loads(metadata.read_text("utf-8"))["properties"]
+    guide = (toolchains.ROOT / "docs/guides/java.md").read_text("utf-8")
+    assert settings
+    for setting in settings:
+        assert setting.get("description"), setting
+        assert f"`{setting['name'].removeprefix('tallymq.')}`" in guide

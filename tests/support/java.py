@@ -1,0 +1,57 @@
+"""Installs the Java library with its static checks, and builds the projects that use it."""
+
+import shutil
+from pathlib import Path
+
+from tests.support.programs import program_path
+from tests.support.servers import MySql, Postgres, Server
+from tests.support.toolchains import EXAMPLES, GO_LIBRARY, QUICK_JVM, ROOT, class_path, exclusive, run
+
+LIBRARY = ROOT / "clients/java"
+PROGRAMS = ROOT / "tests/clients/java/programs"
+BOOT_3 = "3.5.16"
+BOOT_4 = "4.2.0"
+_INSTALLED = LIBRARY / "target/done"
+
+
+def install_library() -> None:
+    inputs = [ROOT / "proto/broker.proto", *GO_LIBRARY.glob("internal/tables/schema/*")]
+    _build(LIBRARY, _INSTALLED, inputs, "-Pchecks", "install")
+
+
+def build_example() -> str:
+    """Return the class path of examples/java."""
+    install_library()
+    _build(EXAMPLES / "java", EXAMPLES / "java/target/done", [_INSTALLED], "compile")
+    return class_path(EXAMPLES / "java")
+
+
+def program(main: str, boot: str = BOOT_4) -> list[str]:
+    """Return the command of a test program, under a version of Spring Boot."""
+    install_library()
+    target = PROGRAMS / "target" / boot
+    _build(PROGRAMS, target / "done", [_INSTALLED], f"-Dboot.version={boot}", "compile")
+    return command(f"{target}/classes:{target}/dependency/*", main)
+
+
+def command(classes: str, main: str) -> list[str]:
+    return [program_path("java"), *QUICK_JVM, "-Xmx256m", "-cp", classes, main]
+
+
+def jdbc_url(server: Server) -> str:
+    """Return the URL of a server's default database, for the server's own driver."""
+    if isinstance(server, Postgres):
+        return f"jdbc:postgresql://127.0.0.1:{server.port}/postgres?user=bank"
+    return f"jdbc:{'mysql' if isinstance(server, MySql) else 'mariadb'}://127.0.0.1:{server.port}/bank?user=root"
+
+
+def _build(project: Path, stamp: Path, inputs: list[Path], *arguments: str) -> None:
+    """Run Maven, unless nothing has changed since the stamp."""
+    sources = [path for pattern in ("pom.xml", "*/pom.xml", "src/**/*", "*/src/**/*") for path in project.glob(pattern)]
+    with exclusive("java"):
+        if stamp.exists() and all(path.stat().st_mtime < stamp.stat().st_mtime for path in (*sources, *inputs)):
+            return
+        shutil.rmtree(stamp.parent / "dependency", ignore_errors=True)
+        run(project, "mvn", "--batch-mode", "--no-transfer-progress", *arguments, MAVEN_OPTS=" ".join(QUICK_JVM))
+        stamp.parent.mkdir(exist_ok=True)
+        stamp.touch()
