@@ -47,7 +47,7 @@ final class Preparer {
                 call.cancel(true);
                 abandon(request);
             }
-            throw error;
+throw error.errorName().equals("ALREADY_ROLLED_BACK") ? new FencedException(error) : error;
         }
     }
 

@@ -18,6 +18,7 @@ import tallymq.internal.tables.Database;
 import tallymq.internal.tables.Markers;
 import tallymq.internal.tables.RelayTable;
 import tallymq.internal.tables.Sql;
+import tallymq.internal.tables.SqlErrors;
 
 /**
  * Each publish prepares a half message and inserts its marker. The marker shares the fate of the rows around it,
@@ -77,7 +78,7 @@ public final class Sender {
             ended.submit(half);
             open.remove(half.id());
         });
-        new Markers(sql).insert(half.id());
+        try { new Markers(sql).insert(half.id()); } catch (SQLException error) { throw SqlErrors.isDuplicateKey(error) ? new FencedException(error) : SqlErrors.explain(error); }
     }
 
     /** Sends the remaining decisions until the deadline. Checks decide the rest. */

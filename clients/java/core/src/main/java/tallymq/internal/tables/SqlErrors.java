@@ -15,6 +15,8 @@ public final class SqlErrors {
 
     public static boolean isLostConnection(Throwable error) { return has(error, "08...|57P0.|1053|1927"); }
 
+    public static boolean isDuplicateKey(Throwable error) { return has(error, "23505|1062"); }
+
     static boolean isMissingTable(Throwable error) { return has(error, "42P01|1146"); }
 
     static boolean isForbidden(Throwable error) { return has(error, "42501|1142|1143"); }
