@@ -13,7 +13,9 @@ final class JdbcTransactions {
     @SuppressWarnings("ThreadLocalUsage") // Each client has its own database, and so its own transactions.
     private final ThreadLocal<Transaction> open = new ThreadLocal<>();
 
-    JdbcTransactions(DataSource pool) { this.pool = pool; }
+    JdbcTransactions(DataSource pool) {
+        this.pool = pool;
+    }
 
     Transaction current() {
         Transaction transaction = open.get();

@@ -25,7 +25,14 @@ public final class Message {
     private final List<String> searchKeys;
     private final @Nullable Instant deliveryTime;
 
-    private Message(String topic, Object payload, String key, String tag, Map<String, String> headers, List<String> searchKeys, @Nullable Instant deliveryTime) {
+    private Message(
+            String topic,
+            Object payload,
+            String key,
+            String tag,
+            Map<String, String> headers,
+            List<String> searchKeys,
+            @Nullable Instant deliveryTime) {
         this.topic = requireNonNull(topic, "topic");
         this.payload = requireNonNull(payload, "payload");
         this.key = requireNonNull(key, "key");
@@ -68,25 +75,39 @@ public final class Message {
     }
 
     /** Returns the topic. */
-    public String topic() { return topic; }
+    public String topic() {
+        return topic;
+    }
 
     /** Returns the payload, before it is encoded. */
-    public Object payload() { return payload; }
+    public Object payload() {
+        return payload;
+    }
 
     /** Returns the key, or an empty string. */
-    public String key() { return key; }
+    public String key() {
+        return key;
+    }
 
     /** Returns the tag, or an empty string. */
-    public String tag() { return tag; }
+    public String tag() {
+        return tag;
+    }
 
     /** Returns the headers. */
-    public Map<String, String> headers() { return headers; }
+    public Map<String, String> headers() {
+        return headers;
+    }
 
     /** Returns the search keys. */
-    public List<String> searchKeys() { return searchKeys; }
+    public List<String> searchKeys() {
+        return searchKeys;
+    }
 
     /** Returns the delivery time, or null if the message is due at once. */
-    public @Nullable Instant deliveryTime() { return deliveryTime; }
+    public @Nullable Instant deliveryTime() {
+        return deliveryTime;
+    }
 
     @Override
     public boolean equals(@Nullable Object other) {
@@ -94,11 +115,14 @@ public final class Message {
     }
 
     @Override
-    public int hashCode() { return Arrays.deepHashCode(parts()); }
+    public int hashCode() {
+        return Arrays.deepHashCode(parts());
+    }
 
     @Override
     public String toString() {
-        return "Message[topic=%s, key=%s, payload=%s]".formatted(topic, key, payload.getClass().getSimpleName());
+        return "Message[topic=%s, key=%s, payload=%s]"
+                .formatted(topic, key, payload.getClass().getSimpleName());
     }
 
     private Object[] parts() {

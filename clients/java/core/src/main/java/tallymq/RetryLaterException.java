@@ -21,5 +21,7 @@ public class RetryLaterException extends RuntimeException {
     }
 
     /** Returns the time until the next attempt. */
-    public Duration delay() { return delay; }
+    public Duration delay() {
+        return delay;
+    }
 }

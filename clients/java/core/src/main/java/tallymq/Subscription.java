@@ -13,25 +13,44 @@ public final class Subscription {
     private Duration timeout = Duration.ZERO;
     private Listener.Retries retries = Listener.Retries.UNCHANGED;
 
-    private Subscription(String topic) { this.topic = topic; }
+    private Subscription(String topic) {
+        this.topic = topic;
+    }
 
     /** Returns a subscription with the default options. */
-    public static Subscription to(String topic) { return new Subscription(topic); }
+    public static Subscription to(String topic) {
+        return new Subscription(topic);
+    }
 
     /** Sets the consumer group. The default is the service's name. */
-    public Subscription group(String group) { this.group = group; return this; }
+    public Subscription group(String group) {
+        this.group = group;
+        return this;
+    }
 
     /** Sets the group's filter, such as {@code "paid || refunded"}. */
-    public Subscription tags(String tags) { this.tags = tags; return this; }
+    public Subscription tags(String tags) {
+        this.tags = tags;
+        return this;
+    }
 
     /** Sets how many messages are handled at once: 1 to 256, by default 4. */
-    public Subscription concurrency(int concurrency) { this.concurrency = concurrency; return this; }
+    public Subscription concurrency(int concurrency) {
+        this.concurrency = concurrency;
+        return this;
+    }
 
     /** Sets how long the messages of a dead process wait for redelivery. The default is 30 seconds. */
-    public Subscription lease(Duration lease) { this.lease = lease; return this; }
+    public Subscription lease(Duration lease) {
+        this.lease = lease;
+        return this;
+    }
 
     /** Fails an attempt after this time, by closing its connection and interrupting it. The default is no limit. */
-    public Subscription timeout(Duration timeout) { this.timeout = timeout; return this; }
+    public Subscription timeout(Duration timeout) {
+        this.timeout = timeout;
+        return this;
+    }
 
     /** Stores the group's retry policy for this topic in the broker. A zero keeps the stored value. */
     public Subscription retries(int maxAttempts, Duration minBackoff, Duration maxBackoff) {
@@ -40,6 +59,7 @@ public final class Subscription {
     }
 
     Listener.Options options(String service) {
-        return new Listener.Options(topic, group.isEmpty() ? service : group, tags, concurrency, lease, timeout, retries);
+        return new Listener.Options(
+                topic, group.isEmpty() ? service : group, tags, concurrency, lease, timeout, retries);
     }
 }

@@ -48,7 +48,9 @@ public final class TallyClient implements Tally, AutoCloseable {
      * @param service the producer group and default consumer group, which all processes on this database share
      * @param pool a connection pool of the primary, on PostgreSQL, MySQL or MariaDB
      */
-    public static Builder builder(String service, DataSource pool) { return new Builder(service, pool); }
+    public static Builder builder(String service, DataSource pool) {
+        return new Builder(service, pool);
+    }
 
     /**
      * Runs work in a new transaction, in which this thread may publish. Any exception rolls the transaction back.
@@ -80,7 +82,9 @@ public final class TallyClient implements Tally, AutoCloseable {
 
     /** Gives back unhandled messages, waits for running handlers, and sends the last decisions. The pool stays open. */
     @Override
-    public void close() { engine.close(); }
+    public void close() {
+        engine.close();
+    }
 
     /** The body of a transaction. */
     @FunctionalInterface
@@ -133,7 +137,10 @@ public final class TallyClient implements Tally, AutoCloseable {
         }
 
         /** Sets the {@code host:port} of each node, gateway or load balancer. The default is 127.0.0.1:7070. */
-        public Builder nodes(String... nodes) { this.nodes = List.of(nodes); return this; }
+        public Builder nodes(String... nodes) {
+            this.nodes = List.of(nodes);
+            return this;
+        }
 
         /** Turns TLS on. A null selects no client certificate, or the JVM's trusted authorities. */
         public Builder tls(@Nullable KeyManagerFactory keys, @Nullable TrustManagerFactory trust) {
@@ -142,31 +149,58 @@ public final class TallyClient implements Tally, AutoCloseable {
         }
 
         /** Sets the source of the access key or JWT. The client asks it before each call, so it must not block. */
-        public Builder token(Supplier<String> token) { this.token = token; return this; }
+        public Builder token(Supplier<String> token) {
+            this.token = token;
+            return this;
+        }
 
         /** Sets the encoder of payloads other than {@code String} and {@code byte[]}. */
-        public Builder json(JsonWriter json) { this.json = json; return this; }
+        public Builder json(JsonWriter json) {
+            this.json = json;
+            return this;
+        }
 
         /** Sets how long a call to the broker may take, with its retries. The default is 15 seconds. */
-        public Builder timeout(Duration timeout) { this.timeout = timeout; return this; }
+        public Builder timeout(Duration timeout) {
+            this.timeout = timeout;
+            return this;
+        }
 
         /** Sets the time from a publish to the broker's first check. The default is 6 seconds. */
-        public Builder checkAfter(Duration checkAfter) { this.checkAfter = checkAfter; return this; }
+        public Builder checkAfter(Duration checkAfter) {
+            this.checkAfter = checkAfter;
+            return this;
+        }
 
         /** Sets how long {@link TallyClient#close} waits before it aborts handlers. The default is 20 seconds. */
-        public Builder shutdownTimeout(Duration shutdownTimeout) { this.shutdownTimeout = shutdownTimeout; return this; }
+        public Builder shutdownTimeout(Duration shutdownTimeout) {
+            this.shutdownTimeout = shutdownTimeout;
+            return this;
+        }
 
         /** Prunes the inbox rows that are older than this. By default they are kept for ever. */
-        public Builder keepInbox(Duration keepInbox) { this.keepInbox = keepInbox; return this; }
+        public Builder keepInbox(Duration keepInbox) {
+            this.keepInbox = keepInbox;
+            return this;
+        }
 
         /** Sets whether to write messages to the table of {@code tallymq relay}, instead of using half messages. */
-        public Builder relay(boolean relay) { this.relay = relay; return this; }
+        public Builder relay(boolean relay) {
+            this.relay = relay;
+            return this;
+        }
 
         /** Sets whether to create the tables that are missing. */
-        public Builder createTables(boolean createTables) { this.createTables = createTables; return this; }
+        public Builder createTables(boolean createTables) {
+            this.createTables = createTables;
+            return this;
+        }
 
         /** Sets whether the start waits for the broker and reports its errors, as it does by default. */
-        public Builder failFast(boolean failFast) { this.failFast = failFast; return this; }
+        public Builder failFast(boolean failFast) {
+            this.failFast = failFast;
+            return this;
+        }
 
         /** Declares a topic, which is created if it is missing. */
         public Builder topic(String name, boolean orderedByKey) {
@@ -181,10 +215,14 @@ public final class TallyClient implements Tally, AutoCloseable {
          * @throws TallyException if the database or the broker cannot be used, or a table is missing
          */
         public TallyClient build() {
-            var settings = new Settings(service,
+            var settings = new Settings(
+                    service,
                     new Settings.Cluster(nodes, tls, token, timeout),
                     new Settings.Startup(createTables, List.copyOf(topics), failFast),
-                    relay, checkAfter, keepInbox, shutdownTimeout);
+                    relay,
+                    checkAfter,
+                    keepInbox,
+                    shutdownTimeout);
             return new TallyClient(settings, pool, json);
         }
     }

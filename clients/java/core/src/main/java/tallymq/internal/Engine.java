@@ -85,10 +85,14 @@ public final class Engine implements AutoCloseable {
         receiver.listen(listener);
     }
 
-    public void stopListeners() { receiver.stop(); }
+    public void stopListeners() {
+        receiver.stop();
+    }
 
     /** Returns what currently fails, by activity. */
-    public Map<String, String> problems() { return problems.current(); }
+    public Map<String, String> problems() {
+        return problems.current();
+    }
 
     @Override
     public void close() {

@@ -16,7 +16,9 @@ final class HealthIndicators {
         org.springframework.boot.actuate.health.HealthIndicator tallymqHealthIndicator(TallyRuntime runtime) {
             return () -> {
                 Map<String, String> problems = runtime.problems();
-                return org.springframework.boot.actuate.health.Health.status(problems.isEmpty() ? "UP" : "DOWN").withDetails(problems).build();
+                return org.springframework.boot.actuate.health.Health.status(problems.isEmpty() ? "UP" : "DOWN")
+                        .withDetails(problems)
+                        .build();
             };
         }
     }
@@ -28,7 +30,9 @@ final class HealthIndicators {
         org.springframework.boot.health.contributor.HealthIndicator tallymqHealthIndicator(TallyRuntime runtime) {
             return () -> {
                 Map<String, String> problems = runtime.problems();
-                return org.springframework.boot.health.contributor.Health.status(problems.isEmpty() ? "UP" : "DOWN").withDetails(problems).build();
+                return org.springframework.boot.health.contributor.Health.status(problems.isEmpty() ? "UP" : "DOWN")
+                        .withDetails(problems)
+                        .build();
             };
         }
     }

@@ -15,7 +15,8 @@ import tools.jackson.databind.json.JsonMapper;
 /** The application's own mapper: Jackson 3 under Boot 4, or Jackson 2 under Boot 3. */
 record Json(TallyClient.JsonWriter writer, Reader reader) {
     interface Reader {
-        @Nullable Object read(byte[] body, Type type) throws IOException;
+        @Nullable
+        Object read(byte[] body, Type type) throws IOException;
     }
 
     static Json of(ApplicationContext context) {
@@ -23,7 +24,8 @@ record Json(TallyClient.JsonWriter writer, Reader reader) {
         if (ClassUtils.isPresent("tools.jackson.databind.json.JsonMapper", context.getClassLoader())) {
             json = Jackson3.find(context);
         }
-        if (json.isEmpty() && ClassUtils.isPresent("com.fasterxml.jackson.databind.ObjectMapper", context.getClassLoader())) {
+        if (json.isEmpty()
+                && ClassUtils.isPresent("com.fasterxml.jackson.databind.ObjectMapper", context.getClassLoader())) {
             json = Optional.of(Jackson2.findOrCreate(context));
         }
         return json.isPresent() ? json.get() : Jackson3.create();
@@ -31,24 +33,32 @@ record Json(TallyClient.JsonWriter writer, Reader reader) {
 
     private static final class Jackson3 {
         static Optional<Json> find(ApplicationContext context) {
-            return Optional.ofNullable(context.getBeanProvider(JsonMapper.class).getIfUnique()).map(Jackson3::adapt);
+            return Optional.ofNullable(context.getBeanProvider(JsonMapper.class).getIfUnique())
+                    .map(Jackson3::adapt);
         }
 
-        static Json create() { return adapt(JsonMapper.shared()); }
+        static Json create() {
+            return adapt(JsonMapper.shared());
+        }
 
         private static Json adapt(JsonMapper mapper) {
-            return new Json(mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)));
+            return new Json(
+                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)));
         }
     }
 
     private static final class Jackson2 {
         static Json findOrCreate(ApplicationContext context) {
             ObjectMapper mapper = context.getBeanProvider(ObjectMapper.class).getIfUnique(Jackson2::likeBoots);
-            return new Json(mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)));
+            return new Json(
+                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)));
         }
 
         private static ObjectMapper likeBoots() {
-            return new ObjectMapper().findAndRegisterModules().disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES).disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS);
+            return new ObjectMapper()
+                    .findAndRegisterModules()
+                    .disable(DeserializationFeature.FAIL_ON_UNKNOWN_PROPERTIES)
+                    .disable(SerializationFeature.WRITE_DATES_AS_TIMESTAMPS);
         }
     }
 }

@@ -15,9 +15,11 @@ import tallymq.RejectException;
 import tallymq.internal.common.Listener;
 
 /** A validated method with {@link TallyListener}. */
-record ListenerMethod(Object bean, Method method, List<Type> parameters, Listener.Options options, TransactionDefinition definition) {
+record ListenerMethod(
+        Object bean, Method method, List<Type> parameters, Listener.Options options, TransactionDefinition definition) {
     void invoke(Delivery delivery, Json json) throws Exception {
-        Object[] arguments = parameters.stream().map(type -> argument(type, delivery, json)).toArray();
+        Object[] arguments =
+                parameters.stream().map(type -> argument(type, delivery, json)).toArray();
         try {
             method.invoke(bean, arguments);
         } catch (InvocationTargetException wrapper) {

@@ -34,7 +34,10 @@ import tallymq.internal.common.Require;
 
 /** Finds the listeners of all beans, including lazy ones. It refuses a method that would work outside the inbox. */
 record ListenerScanner(ConfigurableApplicationContext context, TallyProperties properties, String service) {
-    private static final Set<Integer> JOINING_PROPAGATIONS = Set.of(TransactionDefinition.PROPAGATION_REQUIRED, TransactionDefinition.PROPAGATION_MANDATORY, TransactionDefinition.PROPAGATION_SUPPORTS);
+    private static final Set<Integer> JOINING_PROPAGATIONS = Set.of(
+            TransactionDefinition.PROPAGATION_REQUIRED,
+            TransactionDefinition.PROPAGATION_MANDATORY,
+            TransactionDefinition.PROPAGATION_SUPPORTS);
 
     List<ListenerMethod> scan() {
         var found = new LinkedHashMap<String, ListenerMethod>();
@@ -53,10 +56,16 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
     }
 
     private ListenerMethod describe(Object bean, Class<?> type, Method method, TallyListener annotation) {
-        List<Type> parameters = Stream.of(method.getGenericParameterTypes()).map(parameter -> GenericTypeResolver.resolveType(parameter, type)).toList();
+        List<Type> parameters = Stream.of(method.getGenericParameterTypes())
+                .map(parameter -> GenericTypeResolver.resolveType(parameter, type))
+                .toList();
         int payloads = parameters.size() - Collections.frequency(parameters, Delivery.class);
-        require(!parameters.isEmpty() && payloads <= 1 && !parameters.contains(Message.class), method, "must take a payload, a Delivery, or both");
-        boolean isAsync = AnnotatedElementUtils.hasAnnotation(method, Async.class) || AnnotatedElementUtils.hasAnnotation(type, Async.class);
+        require(
+                !parameters.isEmpty() && payloads <= 1 && !parameters.contains(Message.class),
+                method,
+                "must take a payload, a Delivery, or both");
+        boolean isAsync = AnnotatedElementUtils.hasAnnotation(method, Async.class)
+                || AnnotatedElementUtils.hasAnnotation(type, Async.class);
         require(method.getReturnType() == void.class && !isAsync, method, "must return void, and must not be @Async");
         Method invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
         ReflectionUtils.makeAccessible(invocable);
@@ -87,8 +96,10 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         String qualifier = declared.getQualifier();
         TransactionManager used = qualifier == null || qualifier.isEmpty()
                 ? context.getBean(TransactionManager.class)
-                : BeanFactoryAnnotationUtils.qualifiedBeanOfType(context.getBeanFactory(), TransactionManager.class, qualifier);
-        return used.equals(Managers.find(context, properties.transactionManager()).getBeanInstance());
+                : BeanFactoryAnnotationUtils.qualifiedBeanOfType(
+                        context.getBeanFactory(), TransactionManager.class, qualifier);
+        return used.equals(
+                Managers.find(context, properties.transactionManager()).getBeanInstance());
     }
 
     private Listener.Options options(TallyListener annotation, TransactionDefinition definition) {
@@ -99,14 +110,26 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         // Spring gets a second to cancel a running statement, before the library closes the connection.
         Duration timeout = Duration.ofSeconds(definition.getTimeout() < 0 ? 0 : definition.getTimeout() + 1L);
         var retries = new Listener.Retries(maxAttempts, defaults.minBackoff(), defaults.maxBackoff());
-        return new Listener.Options(resolve(annotation.topic()), group, resolve(annotation.tags()), concurrency, defaults.lease(), timeout, retries);
+        return new Listener.Options(
+                resolve(annotation.topic()),
+                group,
+                resolve(annotation.tags()),
+                concurrency,
+                defaults.lease(),
+                timeout,
+                retries);
     }
 
-    private String resolve(String text) { return context.getEnvironment().resolveRequiredPlaceholders(text); }
+    private String resolve(String text) {
+        return context.getEnvironment().resolveRequiredPlaceholders(text);
+    }
 
     private static Map<Method, TallyListener> annotatedMethods(Class<?> type) {
-        MethodIntrospector.MetadataLookup<TallyListener> lookup = method -> AnnotatedElementUtils.findMergedAnnotation(method, TallyListener.class);
-        try { return MethodIntrospector.selectMethods(type, lookup); } catch (IllegalStateException missingClass) {
+        MethodIntrospector.MetadataLookup<TallyListener> lookup =
+                method -> AnnotatedElementUtils.findMergedAnnotation(method, TallyListener.class);
+        try {
+            return MethodIntrospector.selectMethods(type, lookup);
+        } catch (IllegalStateException missingClass) {
             // A library's bean may have methods that name an optional dependency.
             Problems.LOG.log(Level.INFO, "The methods of " + type + " cannot be searched for listeners.");
             return Map.of();

@@ -18,7 +18,9 @@ import tallymq.TallyException;
 
 /** Finds and uses the application's transaction manager. */
 final class Managers {
-    private static final boolean HAS_JPA = ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", null) && ClassUtils.isPresent("jakarta.persistence.EntityManager", null);
+    private static final boolean HAS_JPA =
+            ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", null)
+                    && ClassUtils.isPresent("jakarta.persistence.EntityManager", null);
 
     interface Work {
         void run() throws Exception;
@@ -30,9 +32,15 @@ final class Managers {
     static NamedBeanHolder<PlatformTransactionManager> find(ApplicationContext context, @Nullable String name) {
         String[] names = BeanFactoryUtils.beanNamesForTypeIncludingAncestors(context, TransactionManager.class);
         if (name == null && context.getBeanProvider(TransactionManager.class).getIfUnique() == null) {
-            throw new TallyException("TallyMQ needs one transaction manager, but found " + List.of(names) + ". Configure a data source, or choose one with tallymq.transaction-manager. " + "A test can set tallymq.mode=test.");
+            throw new TallyException("TallyMQ needs one transaction manager, but found " + List.of(names)
+                    + ". Configure a data source, or choose one with tallymq.transaction-manager. "
+                    + "A test can set tallymq.mode=test.");
         }
-        String chosen = name != null ? name : context.getAutowireCapableBeanFactory().resolveNamedBean(TransactionManager.class).getBeanName();
+        String chosen = name != null
+                ? name
+                : context.getAutowireCapableBeanFactory()
+                        .resolveNamedBean(TransactionManager.class)
+                        .getBeanName();
         TransactionManager manager = context.getBean(chosen, TransactionManager.class);
         poolOf(manager);
         return new NamedBeanHolder<>(chosen, (PlatformTransactionManager) manager);
@@ -45,13 +53,20 @@ final class Managers {
         } else if (isJpa(manager)) {
             pool = ((JpaTransactionManager) manager).getDataSource();
         }
-        if (pool == null || ((AbstractPlatformTransactionManager) manager).getTransactionSynchronization() == AbstractPlatformTransactionManager.SYNCHRONIZATION_NEVER) {
-            throw new TallyException("TallyMQ does not support this " + manager.getClass().getName() + ". It needs a JDBC or JPA transaction manager with a data source and with synchronization, " + "not JTA or R2DBC.");
+        if (pool == null
+                || ((AbstractPlatformTransactionManager) manager).getTransactionSynchronization()
+                        == AbstractPlatformTransactionManager.SYNCHRONIZATION_NEVER) {
+            throw new TallyException(
+                    "TallyMQ does not support this " + manager.getClass().getName()
+                            + ". It needs a JDBC or JPA transaction manager with a data source and with synchronization, "
+                            + "not JTA or R2DBC.");
         }
         return pool;
     }
 
-    static boolean isJpa(TransactionManager manager) { return HAS_JPA && manager instanceof JpaTransactionManager; }
+    static boolean isJpa(TransactionManager manager) {
+        return HAS_JPA && manager instanceof JpaTransactionManager;
+    }
 
     /** Unlike {@code @Transactional}, it also rolls back for a checked exception. */
     static void run(PlatformTransactionManager manager, TransactionDefinition definition, Work work) throws Exception {

@@ -14,15 +14,20 @@ import tallymq.internal.common.Listener;
 record Observations(ObservationRegistry registry) {
     void publish(Message message, Consumer<Message> send) {
         var traced = new AtomicReference<>(message);
-        var context = new SenderContext<Message>((carrier, name, value) -> traced.updateAndGet(each -> each.withHeader(name, value)));
+        var context = new SenderContext<Message>(
+                (carrier, name, value) -> traced.updateAndGet(each -> each.withHeader(name, value)));
         context.setCarrier(message);
-        create("tallymq.publish", context, message.topic()).contextualName("send " + message.topic()).observe(() -> send.accept(traced.get()));
+        create("tallymq.publish", context, message.topic())
+                .contextualName("send " + message.topic())
+                .observe(() -> send.accept(traced.get()));
     }
 
     Observation handling(Listener.Options options, Delivery delivery) {
-        var context = new ReceiverContext<Delivery>((carrier, name) -> carrier.headers().get(name));
+        var context = new ReceiverContext<Delivery>(
+                (carrier, name) -> carrier.headers().get(name));
         context.setCarrier(delivery);
-        return create("tallymq.listener", context, options.topic()).contextualName("process " + options.topic())
+        return create("tallymq.listener", context, options.topic())
+                .contextualName("process " + options.topic())
                 .lowCardinalityKeyValue("messaging.consumer.group.name", options.group())
                 .highCardinalityKeyValue("messaging.message.id", delivery.id());
     }

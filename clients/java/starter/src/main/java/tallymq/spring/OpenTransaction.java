@@ -21,7 +21,12 @@ import tallymq.internal.common.Transaction;
 /** One Spring transaction. As a synchronization, it is suspended and resumed with that transaction. */
 final class OpenTransaction implements TransactionSynchronization, PriorityOrdered {
     /** The packages from which a JPA provider calls entity listeners. */
-    private static final List<String> PROVIDER_PACKAGES = List.of("org.hibernate.action.", "org.hibernate.engine.", "org.hibernate.event.", "org.hibernate.jpa.event.", "org.eclipse.persistence.internal.");
+    private static final List<String> PROVIDER_PACKAGES = List.of(
+            "org.hibernate.action.",
+            "org.hibernate.engine.",
+            "org.hibernate.event.",
+            "org.hibernate.jpa.event.",
+            "org.eclipse.persistence.internal.");
 
     private final PlatformTransactionManager manager;
     private final TransactionStatus status;
@@ -39,21 +44,30 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
         if (!TransactionSynchronizationManager.isSynchronizationActive()) {
             return Optional.empty();
         }
-        return TransactionSynchronizationManager.getSynchronizations().stream().filter(type::isInstance).map(type::cast).findFirst();
+        return TransactionSynchronizationManager.getSynchronizations().stream()
+                .filter(type::isInstance)
+                .map(type::cast)
+                .findFirst();
     }
 
     static OpenTransaction current() {
-        OpenTransaction open = find(OpenTransaction.class).orElseThrow(() -> new TallyException("This thread has no open transaction, so the message is not sent. " + "Publish inside a @Transactional method that is called from another bean."));
+        OpenTransaction open = find(OpenTransaction.class)
+                .orElseThrow(
+                        () -> new TallyException("This thread has no open transaction, so the message is not sent. "
+                                + "Publish inside a @Transactional method that is called from another bean."));
         if (open.hasCommitted) {
-            throw new TallyException("The transaction has committed already, so the message is not sent. " + "Publish before the commit, or in a new transaction with REQUIRES_NEW.");
+            throw new TallyException("The transaction has committed already, so the message is not sent. "
+                    + "Publish before the commit, or in a new transaction with REQUIRES_NEW.");
         }
         return open;
     }
 
     /** Returns the library's view of the transaction, which must run on this pool. */
     Transaction on(DataSource pool) {
-        if (!Managers.poolOf(manager).equals(pool) || !(TransactionSynchronizationManager.getResource(pool) instanceof ConnectionHolder holder)) {
-            throw new TallyException("The transaction has no connection of TallyMQ's data source, so the message is " + "not sent. See tallymq.transaction-manager.");
+        if (!Managers.poolOf(manager).equals(pool)
+                || !(TransactionSynchronizationManager.getResource(pool) instanceof ConnectionHolder holder)) {
+            throw new TallyException("The transaction has no connection of TallyMQ's data source, so the message is "
+                    + "not sent. See tallymq.transaction-manager.");
         }
         if (transaction == null) {
             transaction = new Transaction(holder.getConnection());
@@ -75,7 +89,9 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     void confirm(TransactionExecution committing) {
         if (committing.equals(status)) {
             isCommitting = true;
-            if (transaction != null) { transaction.confirm(); }
+            if (transaction != null) {
+                transaction.confirm();
+            }
         }
     }
 
@@ -119,7 +135,9 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     }
 
     @Override
-    public void afterCommit() { hasCommitted = true; }
+    public void afterCommit() {
+        hasCommitted = true;
+    }
 
     /** Ignores the reported status, which can be wrong in both directions. */
     @Override
@@ -130,10 +148,14 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     }
 
     @Override
-    public int getOrder() { return HIGHEST_PRECEDENCE; }
+    public int getOrder() {
+        return HIGHEST_PRECEDENCE;
+    }
 
     /** A flush is not reentrant, and JPA has no call that tells whether one is running. */
     private static boolean isInEntityListener() {
-        return StackWalker.getInstance().walk(frames -> frames.anyMatch(frame -> PROVIDER_PACKAGES.stream().anyMatch(frame.getClassName()::startsWith)));
+        return StackWalker.getInstance()
+                .walk(frames -> frames.anyMatch(
+                        frame -> PROVIDER_PACKAGES.stream().anyMatch(frame.getClassName()::startsWith)));
     }
 }

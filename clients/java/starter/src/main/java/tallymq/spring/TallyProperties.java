@@ -44,9 +44,16 @@ record TallyProperties(
         @Nullable Duration keepInbox,
         @DefaultValue ListenerDefaults listener) {
 
-    enum Mode { HALF, RELAY, TEST }
+    enum Mode {
+        HALF,
+        RELAY,
+        TEST
+    }
 
-    enum Order { NONE, KEY }
+    enum Order {
+        NONE,
+        KEY
+    }
 
     /**
      * TLS.
@@ -56,7 +63,11 @@ record TallyProperties(
      */
     record Ssl(boolean enabled, @Nullable String bundle) {}
 
-    record Topic(@DefaultValue("") String name, @DefaultValue("none") Order order, int queues, @DefaultValue("0") Duration retention) {}
+    record Topic(
+            @DefaultValue("") String name,
+            @DefaultValue("none") Order order,
+            int queues,
+            @DefaultValue("0") Duration retention) {}
 
     /**
      * The defaults of all listeners.
@@ -67,21 +78,31 @@ record TallyProperties(
      * @param minBackoff Pause before the second attempt, which then doubles. 0 keeps the broker's value, initially 1s.
      * @param maxBackoff Longest pause between attempts. 0 keeps the broker's value, initially 5m.
      */
-    record ListenerDefaults(@DefaultValue("4") int concurrency, @DefaultValue("30s") Duration lease, int maxAttempts, @DefaultValue("0") Duration minBackoff, @DefaultValue("0") Duration maxBackoff) {}
+    record ListenerDefaults(
+            @DefaultValue("4") int concurrency,
+            @DefaultValue("30s") Duration lease,
+            int maxAttempts,
+            @DefaultValue("0") Duration minBackoff,
+            @DefaultValue("0") Duration maxBackoff) {}
 
     Settings toSettings(ApplicationContext context) {
         String name = service != null ? service : context.getEnvironment().getProperty("spring.application.name", "");
         Require.that(!name.isEmpty(), "set tallymq.service or spring.application.name");
         String secret = token == null ? "" : token;
         var cluster = new Settings.Cluster(nodes, tls(context), secret.isEmpty() ? null : () -> secret, timeout);
-        List<Settings.Topic> declared = topics.stream().map(topic -> new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention())).toList();
+        List<Settings.Topic> declared = topics.stream()
+                .map(topic ->
+                        new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention()))
+                .toList();
         var startup = new Settings.Startup(createTables, declared, failFast);
         return new Settings(name, cluster, startup, mode == Mode.RELAY, checkAfter, keepInbox, shutdownTimeout);
     }
 
     /** Leaves out the token. */
     @Override
-    public String toString() { return "TallyProperties" + nodes; }
+    public String toString() {
+        return "TallyProperties" + nodes;
+    }
 
     private Settings.@Nullable Tls tls(ApplicationContext context) {
         if (ssl.bundle() == null) {

@@ -34,7 +34,8 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         // The pool must stay open for the last decisions.
         context.getBeanFactory().registerDependentBean(named.getBeanName(), "tallyRuntime");
         json = Json.of(context);
-        observations = new Observations(context.getBeanProvider(ObservationRegistry.class).getIfUnique(() -> ObservationRegistry.NOOP));
+        observations = new Observations(
+                context.getBeanProvider(ObservationRegistry.class).getIfUnique(() -> ObservationRegistry.NOOP));
         engine = Engine.start(settings, pool);
     }
 
@@ -44,14 +45,21 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         });
     }
 
-    Map<String, String> problems() { return engine.problems(); }
+    Map<String, String> problems() {
+        return engine.problems();
+    }
 
     @Override
     public void start() {
         for (ListenerMethod method : new ListenerScanner(context, properties, settings.service()).scan()) {
-            Listener.Transactions transactions = (delivery, work) -> observations.handling(method.options(), delivery)
-                    .observeChecked(() -> Managers.run(manager, method.definition(), () -> work.run(OpenTransaction.current().on(pool))));
-            engine.listen(new Listener(method.options(), transactions, (connection, delivery) -> method.invoke(delivery, json)));
+            Listener.Transactions transactions = (delivery, work) -> observations
+                    .handling(method.options(), delivery)
+                    .observeChecked(() -> Managers.run(
+                            manager,
+                            method.definition(),
+                            () -> work.run(OpenTransaction.current().on(pool))));
+            engine.listen(new Listener(
+                    method.options(), transactions, (connection, delivery) -> method.invoke(delivery, json)));
         }
         running = true;
     }
@@ -63,8 +71,12 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     }
 
     @Override
-    public boolean isRunning() { return running; }
+    public boolean isRunning() {
+        return running;
+    }
 
     @Override
-    public void close() { engine.close(); }
+    public void close() {
+        engine.close();
+    }
 }

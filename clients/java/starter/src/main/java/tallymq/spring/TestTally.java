@@ -47,7 +47,9 @@ public final class TestTally implements Tally {
     private final Queue<Message> committed = new ConcurrentLinkedQueue<>();
 
     TestTally(ConfigurableApplicationContext context, TallyProperties properties) {
-        Require.that(ClassUtils.isPresent("org.springframework.test.context.TestContext", context.getClassLoader()), "the test mode sends nothing, so it runs only with spring-test on the class path");
+        Require.that(
+                ClassUtils.isPresent("org.springframework.test.context.TestContext", context.getClassLoader()),
+                "the test mode sends nothing, so it runs only with spring-test on the class path");
         Problems.LOG.log(Level.WARNING, "TallyMQ is in test mode, and sends and receives nothing.");
         this.context = context;
         this.properties = properties;
@@ -62,7 +64,10 @@ public final class TestTally implements Tally {
         }
         OpenTransaction.current().publish(Managers.poolOf(manager()), transaction -> {
             encode(message);
-            OpenTransaction.find(Pending.class).orElseGet(this::register).messages.add(message);
+            OpenTransaction.find(Pending.class)
+                    .orElseGet(this::register)
+                    .messages
+                    .add(message);
         });
     }
 
@@ -88,8 +93,12 @@ public final class TestTally implements Tally {
     public void deliver(Message message) {
         Encoded encoded = encode(message);
         String id = UUID.randomUUID().toString().replace("-", "");
-        var delivery = new Delivered(id, message.topic(), message.key(), message.tag(), encoded.headers(), encoded.body(), 1);
-        List<ListenerMethod> listeners = new ListenerScanner(context, properties, "test").scan().stream().filter(listener -> takes(listener.options(), message)).toList();
+        var delivery =
+                new Delivered(id, message.topic(), message.key(), message.tag(), encoded.headers(), encoded.body(), 1);
+        List<ListenerMethod> listeners = new ListenerScanner(context, properties, "test")
+                .scan().stream()
+                        .filter(listener -> takes(listener.options(), message))
+                        .toList();
         Require.that(!listeners.isEmpty(), "no listener takes " + message);
         try {
             for (ListenerMethod listener : listeners) {
@@ -106,16 +115,21 @@ public final class TestTally implements Tally {
     }
 
     private Encoded encode(Message message) {
-        boolean needsKey = properties.topics().stream().anyMatch(topic -> topic.name().equals(message.topic()) && topic.order() == TallyProperties.Order.KEY);
+        boolean needsKey = properties.topics().stream()
+                .anyMatch(topic -> topic.name().equals(message.topic()) && topic.order() == TallyProperties.Order.KEY);
         if (needsKey && message.key().isEmpty()) {
             throw new TallyException("The topic " + message.topic() + " is ordered by key, so a message needs a key.");
         }
         return Encoded.of(message, Json.of(context).writer());
     }
 
-    private boolean hasManager() { return context.getBeanNamesForType(TransactionManager.class).length > 0; }
+    private boolean hasManager() {
+        return context.getBeanNamesForType(TransactionManager.class).length > 0;
+    }
 
-    private PlatformTransactionManager manager() { return Managers.find(context, properties.transactionManager()).getBeanInstance(); }
+    private PlatformTransactionManager manager() {
+        return Managers.find(context, properties.transactionManager()).getBeanInstance();
+    }
 
     private Pending register() {
         var pending = new Pending();
@@ -124,11 +138,16 @@ public final class TestTally implements Tally {
     }
 
     private static boolean takes(Listener.Options options, Message message) {
-        return options.topic().equals(message.topic()) && Stream.of(options.tags().split("\\|\\|")).map(String::strip).anyMatch(tag -> tag.isEmpty() || tag.equals("*") || tag.equals(message.tag()));
+        return options.topic().equals(message.topic())
+                && Stream.of(options.tags().split("\\|\\|"))
+                        .map(String::strip)
+                        .anyMatch(tag -> tag.isEmpty() || tag.equals("*") || tag.equals(message.tag()));
     }
 
     @SuppressWarnings("ArrayRecordComponent") // It is never compared.
-    private record Delivered(String id, String topic, String key, String tag, Map<String, String> headers, byte[] body, int attempt) implements Delivery {}
+    private record Delivered(
+            String id, String topic, String key, String tag, Map<String, String> headers, byte[] body, int attempt)
+            implements Delivery {}
 
     /** The messages of one transaction. */
     private final class Pending implements TransactionSynchronization {
@@ -136,11 +155,14 @@ public final class TestTally implements Tally {
         private final Map<Object, Integer> countsBySavepoint = new HashMap<>();
 
         @Override
-        public void savepoint(Object savepoint) { countsBySavepoint.put(savepoint, messages.size()); }
+        public void savepoint(Object savepoint) {
+            countsBySavepoint.put(savepoint, messages.size());
+        }
 
         @Override
         public void savepointRollback(Object savepoint) {
-            messages.subList(countsBySavepoint.getOrDefault(savepoint, 0), messages.size()).clear();
+            messages.subList(countsBySavepoint.getOrDefault(savepoint, 0), messages.size())
+                    .clear();
         }
 
         @Override

@@ -31,13 +31,18 @@ final class TransactionTracker implements BeanPostProcessor, PriorityOrdered {
     }
 
     @Override
-    public int getOrder() { return LOWEST_PRECEDENCE; }
+    public int getOrder() {
+        return LOWEST_PRECEDENCE;
+    }
 
     private record Events(PlatformTransactionManager manager) implements TransactionExecutionListener {
         @Override
         public void afterBegin(TransactionExecution execution, @Nullable Throwable failure) {
-            if (failure == null && !execution.isNested() && TransactionSynchronizationManager.isSynchronizationActive()) {
-                TransactionSynchronizationManager.registerSynchronization(new OpenTransaction(manager, (TransactionStatus) execution));
+            if (failure == null
+                    && !execution.isNested()
+                    && TransactionSynchronizationManager.isSynchronizationActive()) {
+                TransactionSynchronizationManager.registerSynchronization(
+                        new OpenTransaction(manager, (TransactionStatus) execution));
             }
         }
 

@@ -31,8 +31,10 @@ public final class Broker implements AutoCloseable {
     private static final long ATTEMPT_MS = 6000;
 
     private static final long BACKOFF_MS_MAX = 500;
-    private static final Metadata.Key<String> AUTHORIZATION = Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
-    private static final Metadata.Key<String> FORWARD = Metadata.Key.of("tallymq-forward", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<String> AUTHORIZATION =
+            Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
+    private static final Metadata.Key<String> FORWARD =
+            Metadata.Key.of("tallymq-forward", Metadata.ASCII_STRING_MARSHALLER);
 
     private final Settings.Cluster settings;
     private final Nodes nodes;
@@ -45,10 +47,14 @@ public final class Broker implements AutoCloseable {
     }
 
     /** Returns an executor for tasks that never block. */
-    public ScheduledExecutorService timer() { return timer; }
+    public ScheduledExecutorService timer() {
+        return timer;
+    }
 
     /** Makes a call that is safe to repeat. Throws a TallyException. */
-    public <Q, R> R call(MethodDescriptor<Q, R> method, Q request) { return await(start(method, request)); }
+    public <Q, R> R call(MethodDescriptor<Q, R> method, Q request) {
+        return await(start(method, request));
+    }
 
     /** Starts a call that is safe to repeat. Cancelling the future cancels the call. */
     public <Q, R> CompletableFuture<R> start(MethodDescriptor<Q, R> method, Q request) {
@@ -81,7 +87,8 @@ public final class Broker implements AutoCloseable {
     }
 
     /** Passes each reply of a stream to the consumer, until the stream ends, fails or is silent for too long. */
-    public <Q, R> void stream(MethodDescriptor<Q, R> method, Q request, long silenceMsMax, Consumer<R> consumer) throws InterruptedException {
+    public <Q, R> void stream(MethodDescriptor<Q, R> method, Q request, long silenceMsMax, Consumer<R> consumer)
+            throws InterruptedException {
         Nodes.Node node = nodes.current();
         var stream = ClientCalls.blockingV2ServerStreamingCall(withHeaders(node), method, CallOptions.DEFAULT, request);
         try {
@@ -92,7 +99,9 @@ public final class Broker implements AutoCloseable {
         } catch (StatusException error) {
             throw nodes.failed(node, error);
         } catch (TimeoutException silence) {
-            throw nodes.failed(node, Status.DEADLINE_EXCEEDED.withDescription("no heartbeat").asException());
+            throw nodes.failed(
+                    node,
+                    Status.DEADLINE_EXCEEDED.withDescription("no heartbeat").asException());
         } finally {
             stream.cancel("The client has stopped reading.", null);
         }

@@ -13,8 +13,14 @@ import tallymq.v1.ErrorInfo;
 /** A call's failure, with the details that the broker has sent. */
 final class BrokerException extends TallyException {
     private static final long serialVersionUID = 1;
-    private static final Metadata.Key<byte[]> DETAILS = Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
-    private static final Set<Status.Code> CONNECTION_FAILURES = Set.of(Status.Code.UNAVAILABLE, Status.Code.DEADLINE_EXCEEDED, Status.Code.CANCELLED, Status.Code.INTERNAL, Status.Code.UNKNOWN);
+    private static final Metadata.Key<byte[]> DETAILS =
+            Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
+    private static final Set<Status.Code> CONNECTION_FAILURES = Set.of(
+            Status.Code.UNAVAILABLE,
+            Status.Code.DEADLINE_EXCEEDED,
+            Status.Code.CANCELLED,
+            Status.Code.INTERNAL,
+            Status.Code.UNKNOWN);
 
     private final Status.Code code;
     private final String name;
@@ -23,7 +29,8 @@ final class BrokerException extends TallyException {
     static BrokerException of(String node, Throwable cause) {
         ErrorInfo info = errorInfo(Status.trailersFromThrowable(cause));
         String text = info.getReason().isEmpty()
-                ? "The broker at " + node + " did not answer. If this lasts, check the nodes and the TLS settings: " + Causes.describe(cause)
+                ? "The broker at " + node + " did not answer. If this lasts, check the nodes and the TLS settings: "
+                        + Causes.describe(cause)
                 : String.valueOf(Status.fromThrowable(cause).getDescription());
         return new BrokerException(text, cause, info);
     }
@@ -36,18 +43,26 @@ final class BrokerException extends TallyException {
     }
 
     @Override
-    public String errorName() { return name; }
+    public String errorName() {
+        return name;
+    }
 
     @Override
     public boolean isRetryable() {
         return name.isEmpty() ? CONNECTION_FAILURES.contains(code) : Boolean.parseBoolean(details.get("retryable"));
     }
 
-    boolean suggestsAnotherNode() { return CONNECTION_FAILURES.contains(code); }
+    boolean suggestsAnotherNode() {
+        return CONNECTION_FAILURES.contains(code);
+    }
 
-    boolean isSilence() { return name.isEmpty() && code == Status.Code.DEADLINE_EXCEEDED; }
+    boolean isSilence() {
+        return name.isEmpty() && code == Status.Code.DEADLINE_EXCEEDED;
+    }
 
-    long retryAfterMs() { return Long.parseLong(details.getOrDefault("retry_after_ms", "0")); }
+    long retryAfterMs() {
+        return Long.parseLong(details.getOrDefault("retry_after_ms", "0"));
+    }
 
     private static ErrorInfo errorInfo(@Nullable Metadata trailers) {
         byte[] status = trailers == null ? null : trailers.get(DETAILS);

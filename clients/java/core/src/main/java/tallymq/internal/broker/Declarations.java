@@ -17,7 +17,9 @@ import tallymq.v1.UpdateGroupRequest;
 public record Declarations(Broker broker) {
     /** Fails unless the broker answers and accepts the client's credentials. */
     public void verifyAccess() {
-        broker.call(AdminGrpc.getListTopicsMethod(), ListTopicsRequest.newBuilder().setLimit(1).build());
+        broker.call(
+                AdminGrpc.getListTopicsMethod(),
+                ListTopicsRequest.newBuilder().setLimit(1).build());
     }
 
     /** Creates a topic if it is missing. Looking first needs no right to create topics. */
@@ -42,14 +44,26 @@ public record Declarations(Broker broker) {
         if (retries.equals(Listener.Retries.UNCHANGED)) {
             return;
         }
-        var settings = GroupSettings.newBuilder().setAttemptsMax(retries.maxAttempts()).setBackoffMsMin((int) retries.minBackoff().toMillis()).setBackoffMsMax((int) retries.maxBackoff().toMillis());
-        var request = UpdateGroupRequest.newBuilder().setName(options.group()).setTopic(options.topic()).setCreate(true).setSettings(settings);
+        var settings = GroupSettings.newBuilder()
+                .setAttemptsMax(retries.maxAttempts())
+                .setBackoffMsMin((int) retries.minBackoff().toMillis())
+                .setBackoffMsMax((int) retries.maxBackoff().toMillis());
+        var request = UpdateGroupRequest.newBuilder()
+                .setName(options.group())
+                .setTopic(options.topic())
+                .setCreate(true)
+                .setSettings(settings);
         broker.call(AdminGrpc.getUpdateGroupMethod(), request.build());
     }
 
     private void create(Settings.Topic topic, TopicOrder order) {
-        var settings = TopicSettings.newBuilder().setOrder(order).setRetentionMs(topic.retention().toMillis());
-        var request = CreateTopicRequest.newBuilder().setName(topic.name()).setQueueCount(topic.queues()).setSettings(settings);
+        var settings = TopicSettings.newBuilder()
+                .setOrder(order)
+                .setRetentionMs(topic.retention().toMillis());
+        var request = CreateTopicRequest.newBuilder()
+                .setName(topic.name())
+                .setQueueCount(topic.queues())
+                .setSettings(settings);
         try {
             broker.call(AdminGrpc.getCreateTopicMethod(), request.build());
         } catch (TallyException error) {

@@ -24,11 +24,15 @@ final class Nodes implements AutoCloseable {
 
     Nodes(Settings.Cluster settings) {
         ChannelCredentials credentials = credentials(settings.tls());
-        all = settings.nodes().stream().map(address -> connect(address, credentials)).toList();
+        all = settings.nodes().stream()
+                .map(address -> connect(address, credentials))
+                .toList();
         current = new AtomicReference<>(all.get(ThreadLocalRandom.current().nextInt(all.size())));
     }
 
-    Node current() { return Objects.requireNonNull(current.get()); }
+    Node current() {
+        return Objects.requireNonNull(current.get());
+    }
 
     /** Translates the error of a call, and leaves the node if the node may be the cause. */
     BrokerException failed(Node node, Throwable cause) {
@@ -45,10 +49,13 @@ final class Nodes implements AutoCloseable {
     }
 
     @Override
-    public void close() { all.forEach(node -> node.channel().shutdownNow()); }
+    public void close() {
+        all.forEach(node -> node.channel().shutdownNow());
+    }
 
     private static Node connect(String address, ChannelCredentials credentials) {
-        ManagedChannel channel = Grpc.newChannelBuilder("dns:///" + address.replace("[", "%5B").replace("]", "%5D"), credentials)
+        ManagedChannel channel = Grpc.newChannelBuilder(
+                        "dns:///" + address.replace("[", "%5B").replace("]", "%5D"), credentials)
                 .directExecutor()
                 .disableRetry()
                 .userAgent("tallymq-java")

@@ -11,7 +11,10 @@ public final class Causes {
 
     /** Returns those of an exception and its causes that have a type. */
     public static <T> Stream<T> of(Throwable error, Class<T> type) {
-        return Stream.iterate(error, Objects::nonNull, Throwable::getCause).limit(DEPTH_MAX).filter(type::isInstance).map(type::cast);
+        return Stream.iterate(error, Objects::nonNull, Throwable::getCause)
+                .limit(DEPTH_MAX)
+                .filter(type::isInstance)
+                .map(type::cast);
     }
 
     /** Returns the text of an exception and of its root cause. */

@@ -15,7 +15,8 @@ import tallymq.TallyException;
 /** A valid message with its encoded body, and its headers including the content type. */
 @SuppressWarnings("ArrayRecordComponent") // It is never compared.
 public record Encoded(Message message, Map<String, String> headers, byte[] body) {
-    private static final Set<String> RESERVED_HEADERS = Set.of("tallymq-derived", "tallymq-outbox", "tallymq-pg-xact", "tallymq-repair");
+    private static final Set<String> RESERVED_HEADERS =
+            Set.of("tallymq-derived", "tallymq-outbox", "tallymq-pg-xact", "tallymq-repair");
     private static final int BYTES_MAX = 4_128_760;
 
     public static Encoded of(Message message, TallyClient.JsonWriter json) {
@@ -55,9 +56,12 @@ public record Encoded(Message message, Map<String, String> headers, byte[] body)
         Require.between("the size of the message", body.length + headerBytes + size(message.key()), 0, BYTES_MAX);
         Instant time = message.deliveryTime();
         if (time != null) {
-            Require.between("the delivery time", time, Instant.EPOCH, Instant.now().plus(Duration.ofDays(366)));
+            Require.between(
+                    "the delivery time", time, Instant.EPOCH, Instant.now().plus(Duration.ofDays(366)));
         }
     }
 
-    private static int size(String text) { return text.getBytes(UTF_8).length; }
+    private static int size(String text) {
+        return text.getBytes(UTF_8).length;
+    }
 }

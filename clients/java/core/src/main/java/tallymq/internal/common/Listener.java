@@ -13,7 +13,14 @@ public record Listener(Options options, Transactions transactions, TallyClient.H
     }
 
     /** Validated options. {@link tallymq.Subscription} describes them. */
-    public record Options(String topic, String group, String tags, int concurrency, Duration lease, Duration timeout, Retries retries) {
+    public record Options(
+            String topic,
+            String group,
+            String tags,
+            int concurrency,
+            Duration lease,
+            Duration timeout,
+            Retries retries) {
         public Options {
             Require.name("a listener's topic", topic);
             Require.name("a listener's group", group);
@@ -22,7 +29,9 @@ public record Listener(Options options, Transactions transactions, TallyClient.H
             Require.between("a listener's timeout", timeout, Duration.ZERO, Duration.ofDays(7));
         }
 
-        public String name() { return "topic " + topic + " in group " + group; }
+        public String name() {
+            return "topic " + topic + " in group " + group;
+        }
     }
 
     /** A retry policy. A zero keeps the value that the broker has. */

@@ -38,7 +38,9 @@ public final class Problems {
         }
     }
 
-    public Map<String, String> current() { return new TreeMap<>(current); }
+    public Map<String, String> current() {
+        return new TreeMap<>(current);
+    }
 
     private static String describe(Throwable error) {
         return error instanceof TallyException ? String.valueOf(error.getMessage()) : Causes.describe(error);

@@ -15,10 +15,15 @@ public final class Require {
     }
 
     public static void name(String setting, String name) {
-        that(NAME.matcher(name).matches(), setting + " must be 1 to 255 letters, digits, dots, hyphens or underscores, not '" + name + "'");
+        that(
+                NAME.matcher(name).matches(),
+                setting + " must be 1 to 255 letters, digits, dots, hyphens or underscores, not '" + name + "'");
     }
 
     public static <T extends Comparable<T>> void between(String setting, T value, T min, T max) {
-        if (value.compareTo(min) < 0 || value.compareTo(max) > 0) { throw new IllegalArgumentException("TallyMQ: %s must be between %s and %s, not %s".formatted(setting, min, max, value)); }
+        if (value.compareTo(min) < 0 || value.compareTo(max) > 0) {
+            throw new IllegalArgumentException(
+                    "TallyMQ: %s must be between %s and %s, not %s".formatted(setting, min, max, value));
+        }
     }
 }

@@ -9,7 +9,14 @@ import javax.net.ssl.TrustManagerFactory;
 import org.jspecify.annotations.Nullable;
 
 /** A client's validated settings. {@link tallymq.TallyClient.Builder} describes them. */
-public record Settings(String service, Cluster cluster, Startup startup, boolean relay, Duration checkAfter, @Nullable Duration keepInbox, Duration shutdownTimeout) {
+public record Settings(
+        String service,
+        Cluster cluster,
+        Startup startup,
+        boolean relay,
+        Duration checkAfter,
+        @Nullable Duration keepInbox,
+        Duration shutdownTimeout) {
     private static final Duration FOR_EVER = Duration.ofDays(36_500);
 
     public Settings {
@@ -22,7 +29,8 @@ public record Settings(String service, Cluster cluster, Startup startup, boolean
     }
 
     /** How to reach the broker. */
-    public record Cluster(List<String> nodes, @Nullable Tls tls, @Nullable Supplier<String> token, Duration timeout) {
+    public record Cluster(
+            List<String> nodes, @Nullable Tls tls, @Nullable Supplier<String> token, Duration timeout) {
         private static final Pattern ADDRESS = Pattern.compile("([\\w.-]+|\\[[\\p{XDigit}:.]+]):\\d{1,5}");
         private static final Pattern LOOPBACK = Pattern.compile("(localhost|127(\\.\\d+){3}|\\[::1]):\\d+");
 
@@ -31,12 +39,15 @@ public record Settings(String service, Cluster cluster, Startup startup, boolean
             Require.between("timeout", timeout, Duration.ofSeconds(1), Duration.ofMinutes(10));
             for (String node : nodes) {
                 Require.that(ADDRESS.matcher(node).matches(), "each of the nodes must be host:port, without a scheme");
-                Require.that(token == null || tls != null || LOOPBACK.matcher(node).matches(), "the token would reach " + node + " in plain text, so turn TLS on");
+                Require.that(
+                        token == null || tls != null || LOOPBACK.matcher(node).matches(),
+                        "the token would reach " + node + " in plain text, so turn TLS on");
             }
         }
     }
 
-    public record Tls(@Nullable KeyManagerFactory keys, @Nullable TrustManagerFactory trust) {}
+    public record Tls(
+            @Nullable KeyManagerFactory keys, @Nullable TrustManagerFactory trust) {}
 
     public record Startup(boolean createTables, List<Topic> topics, boolean failFast) {}
 

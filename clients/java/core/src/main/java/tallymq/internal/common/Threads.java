@@ -13,7 +13,8 @@ public final class Threads {
     private Threads() {}
 
     public static ScheduledExecutorService daemons(String name, int count) {
-        var executor = new ScheduledThreadPoolExecutor(count, named(name, true), new ThreadPoolExecutor.DiscardPolicy());
+        var executor =
+                new ScheduledThreadPoolExecutor(count, named(name, true), new ThreadPoolExecutor.DiscardPolicy());
         executor.setRemoveOnCancelPolicy(true);
         return executor;
     }

@@ -26,12 +26,18 @@ public final class Transaction {
         void run(Transaction transaction) throws E, SQLException;
     }
 
-    public Transaction(Connection connection) { this.connection = connection; }
+    public Transaction(Connection connection) {
+        this.connection = connection;
+    }
 
-    public Connection connection() { return connection; }
+    public Connection connection() {
+        return connection;
+    }
 
     /** Records which message this transaction handles. */
-    public void setCause(String cause) { this.cause = cause; }
+    public void setCause(String cause) {
+        this.cause = cause;
+    }
 
     /** Returns the {@code derived_from} of a handler's next message, or an empty string outside a handler. */
     public String nextDerivation(Message message) {
@@ -53,10 +59,14 @@ public final class Transaction {
         }
     }
 
-    public @Nullable Throwable failedPublish() { return failedPublish; }
+    public @Nullable Throwable failedPublish() {
+        return failedPublish;
+    }
 
     /** Allows the commit again, after a rollback to a savepoint from before the failed publish. */
-    public void forgetFailedPublish() { failedPublish = null; }
+    public void forgetFailedPublish() {
+        failedPublish = null;
+    }
 
     /** Sets the step that verifies the transaction before COMMIT, unless there is one already. */
     public void verifyBy(Work<SQLException> step) {
@@ -65,7 +75,9 @@ public final class Transaction {
         }
     }
 
-    public void whenEnded(Runnable callback) { endCallbacks.add(callback); }
+    public void whenEnded(Runnable callback) {
+        endCallbacks.add(callback);
+    }
 
     /** Throws a TallyException unless the transaction may commit. */
     public void confirm() {
@@ -77,9 +89,14 @@ public final class Transaction {
                 lastStep.run(this);
             }
         } catch (SQLException error) {
-            throw new TallyException("The transaction had failed or ended before its commit. Let SQL errors propagate, " + "and do not commit or roll back inside the transaction.", error);
+            throw new TallyException(
+                    "The transaction had failed or ended before its commit. Let SQL errors propagate, "
+                            + "and do not commit or roll back inside the transaction.",
+                    error);
         }
     }
 
-    public void end() { endCallbacks.forEach(Runnable::run); }
+    public void end() {
+        endCallbacks.forEach(Runnable::run);
+    }
 }

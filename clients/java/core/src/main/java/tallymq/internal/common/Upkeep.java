@@ -7,7 +7,9 @@ import java.util.function.Consumer;
 
 /** Runs periodic tasks, first after a second. A failure does not end the repetition. */
 public record Upkeep(ScheduledExecutorService executor, Problems problems) {
-    public Upkeep(String name, int threads, Problems problems) { this(Threads.daemons(name, threads), problems); }
+    public Upkeep(String name, int threads, Problems problems) {
+        this(Threads.daemons(name, threads), problems);
+    }
 
     /** Repeats a task whose failures are only logged. */
     public void repeat(String activity, Duration interval, Runnable task) {
@@ -23,7 +25,9 @@ public record Upkeep(ScheduledExecutorService executor, Problems problems) {
         schedule(interval, clearing, error -> problems.report(activity, error));
     }
 
-    public void stop() { executor.shutdownNow(); }
+    public void stop() {
+        executor.shutdownNow();
+    }
 
     private void schedule(Duration interval, Runnable task, Consumer<Throwable> onFailure) {
         Runnable guarded = () -> {

@@ -31,7 +31,8 @@ final class Applier {
 
     private static final int LOSSES_KEPT_MAX = 10_000;
     private static final int PING_S = 5;
-    private static final String PARTLY_APPLIED = "The handler committed a part of its work, with the inbox row. " + "Complete the work by hand, because the inbox skips a redrive.";
+    private static final String PARTLY_APPLIED = "The handler committed a part of its work, with the inbox row. "
+            + "Complete the work by hand, because the inbox skips a redrive.";
 
     private final Listener listener;
     private final Database database;
@@ -88,7 +89,8 @@ final class Applier {
         return judge(attempt, message, failure);
     }
 
-    private void run(Attempt attempt, Transaction transaction, Received message, Deadline snapshotExpiry) throws Exception {
+    private void run(Attempt attempt, Transaction transaction, Received message, Deadline snapshotExpiry)
+            throws Exception {
         attempt.begin(transaction);
         Sql sql = database.in(transaction);
         sql.mark();
@@ -109,7 +111,8 @@ final class Applier {
             listener.handler().handle(transaction.connection(), message);
         } catch (Exception error) {
             // Some pools close a connection after a query's timeout, which is no outage.
-            boolean isTimeout = Causes.of(error, SQLTimeoutException.class).findAny().isPresent();
+            boolean isTimeout =
+                    Causes.of(error, SQLTimeoutException.class).findAny().isPresent();
             attempt.hasLostConnection = !isTimeout && !isAlive(transaction.connection());
             throw error;
         }
@@ -134,7 +137,9 @@ final class Applier {
         try {
             if (inbox.has(message)) {
                 // After a whole commit, the next delivery is a duplicate. That would hide an early commit.
-                return attempt.stage == Attempt.Stage.COMMITTING ? new Outcome.Outage(error) : new Outcome.Failed(new RejectException(PARTLY_APPLIED, error));
+                return attempt.stage == Attempt.Stage.COMMITTING
+                        ? new Outcome.Outage(error)
+                        : new Outcome.Failed(new RejectException(PARTLY_APPLIED, error));
             }
         } catch (TallyException databaseIsDown) {
             attempt.hasLostConnection = true;
@@ -143,7 +148,8 @@ final class Applier {
             return new Outcome.Failed(new TimeoutException("The handler has exceeded its timeout."));
         }
         // An error that the handler itself throws may concern another database.
-        boolean isLost = attempt.hasLostConnection || (attempt.stage != Attempt.Stage.HANDLING && SqlErrors.isLostConnection(error));
+        boolean isLost = attempt.hasLostConnection
+                || (attempt.stage != Attempt.Stage.HANDLING && SqlErrors.isLostConnection(error));
         boolean isFree = attempt.hasMissedBroker() || (isLost && !isVerdict(error) && isFreeLoss(message));
         return isFree ? new Outcome.Outage(error) : new Outcome.Failed(error);
     }

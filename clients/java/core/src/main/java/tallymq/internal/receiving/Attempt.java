@@ -9,9 +9,18 @@ import tallymq.internal.common.Transaction;
 
 /** How far one transaction of a handler has come. Another thread can abort the transaction. */
 final class Attempt {
-    enum Stage { CLAIMING, HANDLING, RETURNED, COMMITTING }
+    enum Stage {
+        CLAIMING,
+        HANDLING,
+        RETURNED,
+        COMMITTING
+    }
 
-    enum Abort { NONE, TIMEOUT, SHUTDOWN }
+    enum Abort {
+        NONE,
+        TIMEOUT,
+        SHUTDOWN
+    }
 
     Stage stage = Stage.CLAIMING;
     boolean hasLostConnection;
@@ -30,7 +39,9 @@ final class Attempt {
     }
 
     /** After this, the connection and the thread may do other work. */
-    synchronized void end() { hasEnded = true; }
+    synchronized void end() {
+        hasEnded = true;
+    }
 
     /** Closes the connection, which rules out a late commit and frees the locks, and interrupts the handler. */
     synchronized void abort(Abort reason) {
@@ -48,10 +59,14 @@ final class Attempt {
         thread.interrupt();
     }
 
-    synchronized Abort abortReason() { return abort; }
+    synchronized Abort abortReason() {
+        return abort;
+    }
 
     /** Returns whether a publish failed for an outage of the broker, whatever the handler made of the exception. */
     synchronized boolean hasMissedBroker() {
-        return transaction != null && transaction.failedPublish() instanceof TallyException error && error.isRetryable();
+        return transaction != null
+                && transaction.failedPublish() instanceof TallyException error
+                && error.isRetryable();
     }
 }

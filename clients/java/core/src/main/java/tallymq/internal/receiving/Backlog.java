@@ -24,7 +24,9 @@ final class Backlog {
     private Deadline pausedUntil = Deadline.after(Duration.ZERO);
     private boolean closed;
 
-    Backlog(int workers) { this.workers = workers; }
+    Backlog(int workers) {
+        this.workers = workers;
+    }
 
     /** Returns how many more messages fit, once that is worth a call. */
     synchronized int awaitRoom() throws InterruptedException {
@@ -38,9 +40,13 @@ final class Backlog {
         }
     }
 
-    synchronized void add(Received message) { waiting.put(message.raw().getReceipt(), message); }
+    synchronized void add(Received message) {
+        waiting.put(message.raw().getReceipt(), message);
+    }
 
-    synchronized boolean isWaiting(String receipt) { return !closed && waiting.containsKey(receipt); }
+    synchronized boolean isWaiting(String receipt) {
+        return !closed && waiting.containsKey(receipt);
+    }
 
     /** Returns nothing if the message is to be given back, or has been. */
     synchronized Optional<Received> begin(String receipt) {
@@ -56,16 +62,26 @@ final class Backlog {
         }
     }
 
-    synchronized List<Received> running() { return List.copyOf(running.values()); }
+    synchronized List<Received> running() {
+        return List.copyOf(running.values());
+    }
 
-    synchronized void pause(Duration duration) { pausedUntil = Deadline.after(duration); }
+    synchronized void pause(Duration duration) {
+        pausedUntil = Deadline.after(duration);
+    }
 
-    synchronized void close() { closed = true; }
+    synchronized void close() {
+        closed = true;
+    }
 
     /** Removes what was fetched ahead if the handlers have become slow, so that other processes can take it. */
-    synchronized List<Received> removeSurplus() { return ahead() > 0 ? List.of() : removeAfter(workers - running.size()); }
+    synchronized List<Received> removeSurplus() {
+        return ahead() > 0 ? List.of() : removeAfter(workers - running.size());
+    }
 
-    synchronized List<Received> removeWaiting() { return removeAfter(0); }
+    synchronized List<Received> removeWaiting() {
+        return removeAfter(0);
+    }
 
     private List<Received> removeAfter(int kept) {
         List<Received> removed = waiting.values().stream().skip(kept).toList();
@@ -74,13 +90,17 @@ final class Backlog {
     }
 
     private int ahead() {
-        while (!recentFinishes.isEmpty() && (recentFinishes.size() > AHEAD_MAX || recentFinishes.element().hasPassed())) {
+        while (!recentFinishes.isEmpty()
+                && (recentFinishes.size() > AHEAD_MAX
+                        || recentFinishes.element().hasPassed())) {
             recentFinishes.remove();
         }
         return recentFinishes.size();
     }
 
     private long waitingBytes() {
-        return waiting.values().stream().mapToLong(message -> message.raw().getBody().size()).sum();
+        return waiting.values().stream()
+                .mapToLong(message -> message.raw().getBody().size())
+                .sum();
     }
 }

@@ -40,9 +40,13 @@ final class Fetcher {
         thread.start();
     }
 
-    void stop() { thread.interrupt(); }
+    void stop() {
+        thread.interrupt();
+    }
 
-    boolean hasStopped() { return !thread.isAlive(); }
+    boolean hasStopped() {
+        return !thread.isAlive();
+    }
 
     private void run() {
         String activity = "Receiving " + options.name();
@@ -66,9 +70,16 @@ final class Fetcher {
             new Declarations(broker).retries(options);
             hasDeclared = true;
         }
-        var request = ReceiveRequest.newBuilder().setTopic(options.topic()).setConsumerGroup(options.group()).setTags(options.tags())
-                .setMaxMessages(count).setWaitMs(waitMs).setLeaseMs((int) options.lease().toMillis())
-                .setDecompress(true).setRefundExpired(true).setManualAttempts(true);
+        var request = ReceiveRequest.newBuilder()
+                .setTopic(options.topic())
+                .setConsumerGroup(options.group())
+                .setTags(options.tags())
+                .setMaxMessages(count)
+                .setWaitMs(waitMs)
+                .setLeaseMs((int) options.lease().toMillis())
+                .setDecompress(true)
+                .setRefundExpired(true)
+                .setManualAttempts(true);
         var call = broker.start(BrokerGrpc.getReceiveMethod(), request.build(), waitMs);
         ReceiveReply reply;
         try {
@@ -77,7 +88,8 @@ final class Fetcher {
             if (!Thread.currentThread().isInterrupted()) {
                 throw error;
             }
-            reply = call.completeOnTimeout(ReceiveReply.getDefaultInstance(), LAST_REPLY_MS, TimeUnit.MILLISECONDS).join();
+            reply = call.completeOnTimeout(ReceiveReply.getDefaultInstance(), LAST_REPLY_MS, TimeUnit.MILLISECONDS)
+                    .join();
         }
         workers.add(reply.getMessagesList().stream().map(Received::new).toList());
     }

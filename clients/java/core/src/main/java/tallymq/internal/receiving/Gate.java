@@ -22,7 +22,9 @@ final class Gate {
 
     record Pass(boolean isSuspect, Deadline slowAt) {}
 
-    Gate(int poolSize) { runningMax = Math.max(1, poolSize - 1); }
+    Gate(int poolSize) {
+        runningMax = Math.max(1, poolSize - 1);
+    }
 
     Pass enter(boolean isSuspect, Duration lease) throws InterruptedException {
         arrivals.lockInterruptibly();

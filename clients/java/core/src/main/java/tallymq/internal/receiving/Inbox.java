@@ -21,7 +21,8 @@ import tallymq.v1.ReceivedMessage;
 /** Decides in a handler's transaction whether a message may be applied. */
 final class Inbox {
     /** The broker recognizes the first two words. */
-    private static final String PRUNED = "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
+    private static final String PRUNED =
+            "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
 
     private final Database database;
     private final String group;
@@ -29,7 +30,8 @@ final class Inbox {
     /** Cleaning a page of key locks for each page's worth that is taken bounds their table. */
     private final AtomicLong keysLocked = new AtomicLong(Sql.IDS_MAX);
 
-    private String cleanedUntil = HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
+    private String cleanedUntil =
+            HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
     private volatile Cached horizons = new Cached(Map.of(), Deadline.after(Duration.ZERO));
 
     private record Cached(Map<Long, Long> byQueue, Deadline expiry) {}
@@ -74,7 +76,8 @@ final class Inbox {
     }
 
     boolean has(Received message) {
-        return database.query(sql -> new InboxRows(sql, group, topic).has(message.raw().getInboxId()));
+        return database.query(
+                sql -> new InboxRows(sql, group, topic).has(message.raw().getInboxId()));
     }
 
     /** Stores a failed attempt's token, so that a paused consumer cannot apply what has become a dead letter. */

@@ -41,11 +41,17 @@ final class Leases {
         this.leaseMs = (int) lease.toMillis();
     }
 
-    void hold(Received message) { held.add(message.raw().getReceipt()); }
+    void hold(Received message) {
+        held.add(message.raw().getReceipt());
+    }
 
-    int count() { return held.size(); }
+    int count() {
+        return held.size();
+    }
 
-    boolean holds(Received message) { return held.contains(message.raw().getReceipt()); }
+    boolean holds(Received message) {
+        return held.contains(message.raw().getReceipt());
+    }
 
     void renew() {
         var request = ExtendLeaseRequest.newBuilder().addAllReceipts(held).setLeaseMs(leaseMs);
@@ -56,7 +62,10 @@ final class Leases {
 
     /** Lets a suspect's lease use an attempt if it runs out. Throws a TallyException if the lease is lost. */
     void beginAttempt(Received message) {
-        var request = ExtendLeaseRequest.newBuilder().addReceipts(message.raw().getReceipt()).setLeaseMs(leaseMs).setBeginAttempt(true);
+        var request = ExtendLeaseRequest.newBuilder()
+                .addReceipts(message.raw().getReceipt())
+                .setLeaseMs(leaseMs)
+                .setBeginAttempt(true);
         broker.call(BrokerGrpc.getExtendMethod(), request.build());
     }
 
@@ -82,7 +91,8 @@ final class Leases {
     }
 
     void release(List<Received> messages) {
-        List<String> receipts = messages.stream().map(message -> message.raw().getReceipt()).toList();
+        List<String> receipts =
+                messages.stream().map(message -> message.raw().getReceipt()).toList();
         if (!receipts.isEmpty()) {
             var request = ReleaseLeaseRequest.newBuilder().addAllReceipts(receipts);
             settle(BrokerGrpc.getReleaseMethod(), request.build(), receipts);
@@ -95,17 +105,20 @@ final class Leases {
             var request = AckRequest.newBuilder().addAllReceipts(toAcknowledge).build();
             toAcknowledge.clear();
             // A shard without a leader must not delay the acknowledgements of the other shards for long.
-            settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList()).copy()
+            settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList())
+                    .copy()
                     .orTimeout(250, TimeUnit.MILLISECONDS)
                     .whenCompleteAsync((reply, error) -> sendAcknowledgements(), broker.timer());
         }
     }
 
-    private <Q> CompletableFuture<SettleReply> settle(MethodDescriptor<Q, SettleReply> method, Q request, List<String> receipts) {
+    private <Q> CompletableFuture<SettleReply> settle(
+            MethodDescriptor<Q, SettleReply> method, Q request, List<String> receipts) {
         return broker.start(method, request).whenComplete((reply, error) -> {
             receipts.forEach(held::remove);
             if (error != null) {
-                problems.logRarely(Level.INFO, "An outcome was not stored, so its message may come again", error.toString());
+                problems.logRarely(
+                        Level.INFO, "An outcome was not stored, so its message may come again", error.toString());
             }
         });
     }

@@ -36,7 +36,8 @@ final class Pruner {
         this.broker = broker;
         this.options = options;
         this.keep = keep;
-        this.interval = Comparators.min(Comparators.max(keep.dividedBy(PASSES_PER_KEEP), Duration.ofSeconds(10)), Duration.ofDays(1));
+        this.interval = Comparators.min(
+                Comparators.max(keep.dividedBy(PASSES_PER_KEEP), Duration.ofSeconds(10)), Duration.ofDays(1));
         database.update(sql -> {
             var schema = new Schema(sql);
             schema.require("tallymq_pruner");
@@ -45,7 +46,9 @@ final class Pruner {
     }
 
     /** The process that made the last pass may be gone, so each process looks more often than a pass is due. */
-    Duration lookInterval() { return Comparators.min(interval, Duration.ofMinutes(10)); }
+    Duration lookInterval() {
+        return Comparators.min(interval, Duration.ofMinutes(10));
+    }
 
     /** Makes a pass, if one is due and no other process is making it. */
     void prune() {
@@ -53,7 +56,9 @@ final class Pruner {
             return;
         }
         var plan = new PruningPlan(broker, options, database.query(Sql::clockMs), keep);
-        plan.recentByQueue().forEach((queue, recent) -> database.update(sql -> horizons(sql).advance(queue, plan.horizonMs(), recent.first())));
+        plan.recentByQueue()
+                .forEach((queue, recent) ->
+                        database.update(sql -> horizons(sql).advance(queue, plan.horizonMs(), recent.first())));
         if (!Threads.sleep(Horizons.GRACE.toMillis())) {
             return;
         }
@@ -69,7 +74,10 @@ final class Pruner {
 
     private String deletePage(PruningPlan plan, String after) {
         InboxRows.Page page = database.query(sql -> rows(sql).oldRows(after, plan.horizonMs()));
-        List<String> ids = page.rows().entrySet().stream().filter(row -> !plan.keeps(row.getKey(), row.getValue())).map(Map.Entry::getKey).toList();
+        List<String> ids = page.rows().entrySet().stream()
+                .filter(row -> !plan.keeps(row.getKey(), row.getValue()))
+                .map(Map.Entry::getKey)
+                .toList();
         for (List<String> chunk : Lists.partition(ids, Sql.IDS_MAX)) {
             long began = System.nanoTime();
             database.update(sql -> rows(sql).delete(chunk, plan.horizonMs()));
@@ -79,9 +87,15 @@ final class Pruner {
         return page.last();
     }
 
-    private boolean takeLease() { return database.query(sql -> horizons(sql).takeLease(owner, interval)); }
+    private boolean takeLease() {
+        return database.query(sql -> horizons(sql).takeLease(owner, interval));
+    }
 
-    private Horizons horizons(Sql sql) { return new Horizons(sql, options.group(), options.topic()); }
+    private Horizons horizons(Sql sql) {
+        return new Horizons(sql, options.group(), options.topic());
+    }
 
-    private InboxRows rows(Sql sql) { return new InboxRows(sql, options.group(), options.topic()); }
+    private InboxRows rows(Sql sql) {
+        return new InboxRows(sql, options.group(), options.topic());
+    }
 }

@@ -66,9 +66,13 @@ final class PruningPlan {
         }
     }
 
-    long horizonMs() { return horizonMs; }
+    long horizonMs() {
+        return horizonMs;
+    }
 
-    Map<Long, Offsets> recentByQueue() { return recentByQueue; }
+    Map<Long, Offsets> recentByQueue() {
+        return recentByQueue;
+    }
 
     /** Returns whether a row from before the horizon must stay. */
     boolean keeps(String id, InboxRows.Place place) {
@@ -79,17 +83,25 @@ final class PruningPlan {
 
     private List<ScanGroupReply> queueStates() {
         var request = GetTopicRequest.newBuilder().setName(options.topic()).build();
-        int count = broker.call(AdminGrpc.getGetTopicMethod(), request).getTopic().getQueueShardsCount();
+        int count =
+                broker.call(AdminGrpc.getGetTopicMethod(), request).getTopic().getQueueShardsCount();
         return IntStream.range(0, count).mapToObj(queue -> scan(queue, END, 0)).toList();
     }
 
     private static long finishedUntilMs(List<ScanGroupReply> queues) {
-        return queues.stream().mapToLong(queue -> Math.min(queue.getFloorTimeMs(), queue.getTimeMs())).min().orElseThrow();
+        return queues.stream()
+                .mapToLong(queue -> Math.min(queue.getFloorTimeMs(), queue.getTimeMs()))
+                .min()
+                .orElseThrow();
     }
 
     /** Keeps the rows of dead letters, and returns the time of the oldest one that a reset could deliver again. */
     private long keepDeadLetters(List<ScanGroupReply> queues) {
-        var request = BrowseDeadLettersRequest.newBuilder().setGroup(options.group()).setTopic(options.topic()).setLimit(1000).setUnchecked(true);
+        var request = BrowseDeadLettersRequest.newBuilder()
+                .setGroup(options.group())
+                .setTopic(options.topic())
+                .setLimit(1000)
+                .setUnchecked(true);
         var firstByQueue = new HashMap<Integer, Long>();
         do {
             var page = broker.call(AdminGrpc.getBrowseDeadLettersMethod(), request.build());
@@ -97,7 +109,8 @@ final class PruningPlan {
                 int queue = dead.getQueue();
                 keep(dead.getMessageId(), 0);
                 keptPlaces.add(new InboxRows.Place(queue, dead.getOffset())); // A replay's row has another id.
-                boolean isRetained = queue >= queues.size() || dead.getOffset() >= queues.get(queue).getFirstOffset();
+                boolean isRetained = queue >= queues.size()
+                        || dead.getOffset() >= queues.get(queue).getFirstOffset();
                 if (isRetained && !dead.getReason().startsWith("inbox pruned")) {
                     firstByQueue.merge(queue, dead.getOffset(), Math::min);
                 }
@@ -106,7 +119,9 @@ final class PruningPlan {
         } while (!request.getAfter().isEmpty());
         return firstByQueue.entrySet().stream()
                 .flatMap(first -> scan(first.getKey(), first.getValue(), 0).getMessagesList().stream())
-                .mapToLong(ScannedMessage::getVisibleTimeMs).min().orElse(Long.MAX_VALUE);
+                .mapToLong(ScannedMessage::getVisibleTimeMs)
+                .min()
+                .orElse(Long.MAX_VALUE);
     }
 
     private void keepRedriven(int queue, long offset, long until) {
@@ -125,7 +140,10 @@ final class PruningPlan {
     private void keep(ByteString messageId, long replayEpoch) {
         String id = HexFormat.of().formatHex(messageId.toByteArray());
         if (replayEpoch != 0) {
-            id = Hashing.sha256().hashString(id + ":" + replayEpoch, UTF_8).toString().substring(0, id.length());
+            id = Hashing.sha256()
+                    .hashString(id + ":" + replayEpoch, UTF_8)
+                    .toString()
+                    .substring(0, id.length());
         }
         keptIds.add(id);
         if (keptIds.size() > KEPT_MAX) {
@@ -134,7 +152,12 @@ final class PruningPlan {
     }
 
     private ScanGroupReply scan(int queue, long offset, long sinceMs) {
-        var request = ScanGroupRequest.newBuilder().setGroup(options.group()).setTopic(options.topic()).setQueue(queue).setOffset(offset).setSinceTimeMs(sinceMs);
+        var request = ScanGroupRequest.newBuilder()
+                .setGroup(options.group())
+                .setTopic(options.topic())
+                .setQueue(queue)
+                .setOffset(offset)
+                .setSinceTimeMs(sinceMs);
         return broker.call(AdminGrpc.getScanGroupMethod(), request.build());
     }
 }

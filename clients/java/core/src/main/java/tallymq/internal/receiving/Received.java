@@ -8,26 +8,53 @@ import tallymq.v1.ReceivedMessage;
 
 /** A leased message. */
 record Received(ReceivedMessage raw) implements Delivery {
-    @Override public String id() { return raw.getId(); }
+    @Override
+    public String id() {
+        return raw.getId();
+    }
 
-    @Override public String topic() { return raw.getTopic(); }
+    @Override
+    public String topic() {
+        return raw.getTopic();
+    }
 
-    @Override public String key() { return raw.getKey(); }
+    @Override
+    public String key() {
+        return raw.getKey();
+    }
 
-    @Override public String tag() { return raw.getTag(); }
+    @Override
+    public String tag() {
+        return raw.getTag();
+    }
 
-    @Override public Map<String, String> headers() { return raw.getHeadersMap(); }
+    @Override
+    public Map<String, String> headers() {
+        return raw.getHeadersMap();
+    }
 
-    @Override public byte[] body() { return raw.getBody().toByteArray(); }
+    @Override
+    public byte[] body() {
+        return raw.getBody().toByteArray();
+    }
 
-    @Override public int attempt() { return raw.getAttempt(); }
+    @Override
+    public int attempt() {
+        return raw.getAttempt();
+    }
 
     /** Returns the keys of its inbox rows. They are sorted, so that concurrent claims cannot deadlock. */
     List<String> inboxIds() {
-        return Stream.of(raw.getInboxId(), raw.getOutboxId()).filter(id -> !id.isEmpty()).distinct().sorted().toList();
+        return Stream.of(raw.getInboxId(), raw.getOutboxId())
+                .filter(id -> !id.isEmpty())
+                .distinct()
+                .sorted()
+                .toList();
     }
 
-    long timeMs() { return Math.max(raw.getVisibleTimeMs(), raw.getReplayEpoch()); }
+    long timeMs() {
+        return Math.max(raw.getVisibleTimeMs(), raw.getReplayEpoch());
+    }
 
     /** Returns the time of its first copy, which differs if its sender ran again for a repair. */
     long firstTimeMs() {
@@ -35,5 +62,7 @@ record Received(ReceivedMessage raw) implements Delivery {
     }
 
     @Override
-    public String toString() { return "message " + id() + " of " + topic() + ", attempt " + attempt(); }
+    public String toString() {
+        return "message " + id() + " of " + topic() + ", attempt " + attempt();
+    }
 }

@@ -40,7 +40,8 @@ public final class Receiver {
     public synchronized void listen(Listener listener) {
         Listener.Options options = listener.options();
         if (running.containsKey(options.name())) {
-            throw new TallyException("There are two listeners of " + options.name() + ", and each would get only some of the messages. Give one of them its own group.");
+            throw new TallyException("There are two listeners of " + options.name()
+                    + ", and each would get only some of the messages. Give one of them its own group.");
         }
         var inbox = new Inbox(database, options);
         inbox.requireTables();

@@ -74,11 +74,17 @@ final class Workers {
         }
     }
 
-    void stopBeginning() { backlog.close(); }
+    void stopBeginning() {
+        backlog.close();
+    }
 
-    void releaseWaiting() { leases.release(backlog.removeWaiting()); }
+    void releaseWaiting() {
+        leases.release(backlog.removeWaiting());
+    }
 
-    boolean isIdle() { return backlog.running().isEmpty(); }
+    boolean isIdle() {
+        return backlog.running().isEmpty();
+    }
 
     /** Aborts the handlers that still run, and gives their messages back. */
     void abort() {
@@ -91,7 +97,9 @@ final class Workers {
         }
     }
 
-    boolean hasSettled() { return leases.count() == 0; }
+    boolean hasSettled() {
+        return leases.count() == 0;
+    }
 
     private void work(String receipt, boolean isSuspect) {
         if (!backlog.isWaiting(receipt)) {

@@ -32,16 +32,23 @@ final class Checks {
 
     Checks(Settings settings, Broker broker, Consumer<Half> answer, Problems problems) {
         this.broker = broker;
-        this.request = ChecksRequest.newBuilder().setProducerGroup(settings.service()).setHeartbeatMs(HEARTBEAT_MS).build();
+        this.request = ChecksRequest.newBuilder()
+                .setProducerGroup(settings.service())
+                .setHeartbeatMs(HEARTBEAT_MS)
+                .build();
         this.answer = answer;
         this.problems = problems;
         this.relay = settings.relay();
         thread.execute(this::run);
     }
 
-    void notePrepare() { hasPrepared = true; }
+    void notePrepare() {
+        hasPrepared = true;
+    }
 
-    void stop() { thread.shutdownNow(); }
+    void stop() {
+        thread.shutdownNow();
+    }
 
     private void run() {
         long pauseMsMax;
@@ -64,16 +71,19 @@ final class Checks {
 
     /** A sender through the relay needs no broker, and a service that only consumes needs no producer's grant. */
     private boolean isHarmless(Throwable error) {
-        boolean isDenied = error instanceof TallyException refusal && refusal.errorName().equals("PERMISSION_DENIED");
+        boolean isDenied =
+                error instanceof TallyException refusal && refusal.errorName().equals("PERMISSION_DENIED");
         return relay || (isDenied && !hasPrepared);
     }
 
     private void receive(TransactionCheck check) {
         failures = 0;
         problems.clear(ACTIVITY);
-        boolean hasNoMarker = check.getDatabase().equals(NO_DATABASE) || check.getMessagesList().stream().anyMatch(message -> message.containsHeaders("tallymq-pg-xact"));
+        boolean hasNoMarker = check.getDatabase().equals(NO_DATABASE)
+                || check.getMessagesList().stream().anyMatch(message -> message.containsHeaders("tallymq-pg-xact"));
         if (!check.getHeartbeat() && !hasNoMarker) {
-            answer.accept(new Half(check.getId(), check.getTransactionId(), check.getDatabase(), check.getPrepareTimeMs()));
+            answer.accept(
+                    new Half(check.getId(), check.getTransactionId(), check.getDatabase(), check.getPrepareTimeMs()));
         }
     }
 }

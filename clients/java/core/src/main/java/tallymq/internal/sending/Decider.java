@@ -49,9 +49,13 @@ final class Decider {
         }
     }
 
-    boolean isIdle() { return unresolved.isEmpty() && calls.availablePermits() == CALLS_MAX; }
+    boolean isIdle() {
+        return unresolved.isEmpty() && calls.availablePermits() == CALLS_MAX;
+    }
 
-    void stop() { thread.shutdownNow(); }
+    void stop() {
+        thread.shutdownNow();
+    }
 
     private void run() {
         try {
@@ -81,7 +85,9 @@ final class Decider {
     }
 
     private void send(Half half, boolean commit) {
-        var request = EndTransactionRequest.newBuilder().setTransactionId(half.handle()).build();
+        var request = EndTransactionRequest.newBuilder()
+                .setTransactionId(half.handle())
+                .build();
         var method = commit ? BrokerGrpc.getCommitMethod() : BrokerGrpc.getRollbackMethod();
         calls.acquireUninterruptibly();
         broker.start(method, request).whenComplete((reply, error) -> {

@@ -11,5 +11,7 @@ final class FencedException extends TallyException {
     }
 
     @Override
-    public boolean isRetryable() { return true; }
+    public boolean isRetryable() {
+        return true;
+    }
 }

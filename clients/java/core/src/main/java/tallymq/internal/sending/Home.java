@@ -46,7 +46,9 @@ final class Home {
         return found;
     }
 
-    boolean hasReplaced(String id) { return former.contains(id); }
+    boolean hasReplaced(String id) {
+        return former.contains(id);
+    }
 
     /** Returns the id of a transaction's database. Fails if checks would look for its markers elsewhere. */
     String idOf(Sql sql) throws SQLException {
@@ -56,7 +58,9 @@ final class Home {
         }
         Identity found = Identity.read(sql);
         if (!found.name().equals(known.name()) || (!found.id().equals(known.id()) && !mayHaveMovedTo(found))) {
-            throw new TallyException(("The transaction runs in %s (%s), but checks look in %s (%s). " + "All transactions must find the same tallymq_txn.").formatted(found.name(), found.id(), known.name(), known.id()));
+            throw new TallyException(("The transaction runs in %s (%s), but checks look in %s (%s). "
+                            + "All transactions must find the same tallymq_txn.")
+                    .formatted(found.name(), found.id(), known.name(), known.id()));
         }
         return found.id();
     }

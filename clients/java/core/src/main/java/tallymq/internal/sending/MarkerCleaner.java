@@ -37,10 +37,15 @@ final class MarkerCleaner {
     }
 
     static void reportDisagreement(String id) {
-        Problems.LOG.log(Level.ERROR, "The database has committed a message that the broker has rolled back. " + "See `tallymq transaction show " + id + "`.");
+        Problems.LOG.log(
+                Level.ERROR,
+                "The database has committed a message that the broker has rolled back. "
+                        + "See `tallymq transaction show " + id + "`.");
     }
 
-    void deleteSoon(String id) { confirmed.offer(id); }
+    void deleteSoon(String id) {
+        confirmed.offer(id);
+    }
 
     synchronized void deleteConfirmed() {
         List<String> all = List.copyOf(confirmed);
@@ -56,7 +61,8 @@ final class MarkerCleaner {
         do {
             after = deleteFences(after);
         } while (!after.isEmpty());
-        List<String> page = database.query(sql -> new Markers(sql).page(Markers.MARKER, sweptUntil, Duration.ofMinutes(1), Duration.ofDays(1)));
+        List<String> page = database.query(
+                sql -> new Markers(sql).page(Markers.MARKER, sweptUntil, Duration.ofMinutes(1), Duration.ofDays(1)));
         sweptUntil = nextPage(page);
         page.forEach(this::askBroker);
     }
@@ -72,9 +78,12 @@ final class MarkerCleaner {
 
     /** A transaction in doubt gets a check. A marker that the broker does not know stays, and does no harm. */
     private void askBroker(String id) {
-        var request = GetTransactionRequest.newBuilder().setTransactionId(ByteString.fromHex(id)).build();
+        var request = GetTransactionRequest.newBuilder()
+                .setTransactionId(ByteString.fromHex(id))
+                .build();
         try {
-            var found = broker.call(AdminGrpc.getGetTransactionMethod(), request).getTransaction();
+            var found =
+                    broker.call(AdminGrpc.getGetTransactionMethod(), request).getTransaction();
             if (found.getProducerGroup().equals(service)) {
                 switch (found.getState()) {
                     case TRANSACTION_STATE_COMMITTED -> deleteSoon(id);
@@ -89,5 +98,7 @@ final class MarkerCleaner {
         }
     }
 
-    private static String nextPage(List<String> page) { return page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1); }
+    private static String nextPage(List<String> page) {
+        return page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1);
+    }
 }

@@ -31,7 +31,8 @@ final class Preparer {
     }
 
     Half prepare(Encoded encoded, String derivedFrom, String database) {
-        var request = PrepareTransactionRequest.newBuilder().setProducerGroup(settings.service())
+        var request = PrepareTransactionRequest.newBuilder()
+                .setProducerGroup(settings.service())
                 .setRequestId(UUID.randomUUID().toString())
                 .setCheckAfterMs((int) settings.checkAfter().toMillis())
                 .setDatabase(database)
@@ -47,17 +48,21 @@ final class Preparer {
                 call.cancel(true);
                 abandon(request);
             }
-throw error.errorName().equals("ALREADY_ROLLED_BACK") ? new FencedException(error) : error;
+            throw error.errorName().equals("ALREADY_ROLLED_BACK") ? new FencedException(error) : error;
         }
     }
 
-    boolean isIdle() { return abandonedKib.availablePermits() == ABANDONED_KIB_MAX; }
+    boolean isIdle() {
+        return abandonedKib.availablePermits() == ABANDONED_KIB_MAX;
+    }
 
     /** No marker will be written. A repeat of the request returns the handle for the rollback. */
     private void abandon(PrepareTransactionRequest request) {
         int kib = 32 + (request.getSerializedSize() >> 10);
         if (abandonedKib.tryAcquire(kib)) {
-            broker.start(BrokerGrpc.getPrepareMethod(), request).thenCompose(this::rollBack).whenComplete((reply, error) -> abandonedKib.release(kib));
+            broker.start(BrokerGrpc.getPrepareMethod(), request)
+                    .thenCompose(this::rollBack)
+                    .whenComplete((reply, error) -> abandonedKib.release(kib));
         }
     }
 
@@ -69,8 +74,13 @@ throw error.errorName().equals("ALREADY_ROLLED_BACK") ? new FencedException(erro
     private static tallymq.v1.Message.Builder toProto(Encoded encoded) {
         Message message = encoded.message();
         Instant time = message.deliveryTime();
-        return tallymq.v1.Message.newBuilder().setTopic(message.topic()).setKey(message.key()).setTag(message.tag())
-                .addAllKeys(message.searchKeys()).putAllHeaders(encoded.headers()).setBody(ByteString.copyFrom(encoded.body()))
+        return tallymq.v1.Message.newBuilder()
+                .setTopic(message.topic())
+                .setKey(message.key())
+                .setTag(message.tag())
+                .addAllKeys(message.searchKeys())
+                .putAllHeaders(encoded.headers())
+                .setBody(ByteString.copyFrom(encoded.body()))
                 .setDeliveryTimeMs(time == null ? 0 : time.toEpochMilli());
     }
 }

@@ -88,12 +88,17 @@ record Resolver(Database database, Home home, String service, Problems problems)
                 local.add(half);
             } else {
                 lineage.noteForeign(service, named);
-                problems.logRarely(Level.ERROR, "A transaction ran in another database, and waits for a client of that one",
-                        half.id() + ". Give each database and each copy its own service name. If this database has " + "replaced the other, run `tallymq transaction adopt " + named + " DATABASE_URL`.");
+                problems.logRarely(
+                        Level.ERROR,
+                        "A transaction ran in another database, and waits for a client of that one",
+                        half.id() + ". Give each database and each copy its own service name. If this database has "
+                                + "replaced the other, run `tallymq transaction adopt " + named + " DATABASE_URL`.");
             }
         }
         return local;
     }
 
-    private static List<String> ids(List<Half> halves) { return halves.stream().map(Half::id).toList(); }
+    private static List<String> ids(List<Half> halves) {
+        return halves.stream().map(Half::id).toList();
+    }
 }

@@ -78,7 +78,11 @@ public final class Sender {
             ended.submit(half);
             open.remove(half.id());
         });
-        try { new Markers(sql).insert(half.id()); } catch (SQLException error) { throw SqlErrors.isDuplicateKey(error) ? new FencedException(error) : SqlErrors.explain(error); }
+        try {
+            new Markers(sql).insert(half.id());
+        } catch (SQLException error) {
+            throw SqlErrors.isDuplicateKey(error) ? new FencedException(error) : SqlErrors.explain(error);
+        }
     }
 
     /** Sends the remaining decisions until the deadline. Checks decide the rest. */

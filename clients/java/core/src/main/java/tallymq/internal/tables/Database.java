@@ -33,14 +33,17 @@ public final class Database {
             String product = connection.getMetaData().getDatabaseProductName();
             isPostgres = product.equals("PostgreSQL");
             if (!isPostgres && !product.equals("MySQL") && !product.equals("MariaDB")) {
-                throw new TallyException("TallyMQ needs PostgreSQL, MySQL or MariaDB, not " + product + ". A Spring test can set tallymq.mode=test.");
+                throw new TallyException("TallyMQ needs PostgreSQL, MySQL or MariaDB, not " + product
+                        + ". A Spring test can set tallymq.mode=test.");
             }
         } catch (SQLException error) {
             throw SqlErrors.explain(error);
         }
     }
 
-    public Sql in(Transaction transaction) { return new Sql(transaction.connection(), isPostgres); }
+    public Sql in(Transaction transaction) {
+        return new Sql(transaction.connection(), isPostgres);
+    }
 
     /** Like {@link #query}, without a result. */
     public void update(Update update) {

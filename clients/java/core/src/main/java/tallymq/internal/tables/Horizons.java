@@ -24,13 +24,19 @@ public record Horizons(Sql sql, String group, String topic) {
     /** Returns the horizon of each queue that was pruned, in Unix milliseconds. */
     public Map<Long, Long> read() throws SQLException {
         new Schema(sql).requireUnfiltered("tallymq_pruned");
-        return sql.rows("SELECT queue, before_ms FROM tallymq_pruned WHERE " + OWN, group, topic).stream().collect(Collectors.toMap(row -> row.number(0), row -> row.number(1)));
+        return sql.rows("SELECT queue, before_ms FROM tallymq_pruned WHERE " + OWN, group, topic).stream()
+                .collect(Collectors.toMap(row -> row.number(0), row -> row.number(1)));
     }
 
     /** Moves a queue's horizon, unless it is later already. */
     public void advance(long queue, long beforeMs, long beforeOffset) throws SQLException {
-        sql.insertOrIgnore("tallymq_pruned (consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)", group, topic, queue);
-        String update = "UPDATE tallymq_pruned SET before_ms = ?, before_offset = ? WHERE " + OWN + " AND queue = ? AND before_ms < ?";
+        sql.insertOrIgnore(
+                "tallymq_pruned (consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)",
+                group,
+                topic,
+                queue);
+        String update = "UPDATE tallymq_pruned SET before_ms = ?, before_offset = ? WHERE " + OWN
+                + " AND queue = ? AND before_ms < ?";
         sql.update(update, beforeMs, beforeOffset, group, topic, queue, beforeMs);
         if (!sql.isPostgres()) {
             new InboxRows(sql, "", "").insert(noticeId(), new InboxRows.Place(0, 0), beforeMs);
@@ -43,8 +49,12 @@ public record Horizons(Sql sql, String group, String topic) {
     /** Takes or renews the lease. Returns false if another pruner has it, or has finished within the interval. */
     public boolean takeLease(String owner, Duration interval) throws SQLException {
         long nowMs = sql.clockMs();
-        sql.insertOrIgnore("tallymq_pruner (consumer_group, topic, owner, until_ms, finished_ms) VALUES (?, ?, '', 0, 0)", group, topic);
-        String update = "UPDATE tallymq_pruner SET owner = ?, until_ms = ? WHERE " + OWN + " AND (owner = ? OR (until_ms <= ? AND finished_ms <= ?))";
+        sql.insertOrIgnore(
+                "tallymq_pruner (consumer_group, topic, owner, until_ms, finished_ms) VALUES (?, ?, '', 0, 0)",
+                group,
+                topic);
+        String update = "UPDATE tallymq_pruner SET owner = ?, until_ms = ? WHERE " + OWN
+                + " AND (owner = ? OR (until_ms <= ? AND finished_ms <= ?))";
         return sql.update(update, owner, nowMs + LEASE_MS, group, topic, owner, nowMs, nowMs - interval.toMillis()) > 0;
     }
 

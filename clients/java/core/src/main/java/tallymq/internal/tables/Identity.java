@@ -15,8 +15,10 @@ import net.openhft.hashing.LongHashFunction;
  * @param key changes with the id, and is cheap enough to read at every publish
  */
 public record Identity(String name, String id, String key) {
-    private static final String POSTGRES_START = "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)";
-    private static final String POSTGRES_KEY = "SELECT concat_ws('/', " + POSTGRES_START + ", current_database(), to_regclass('tallymq_txn')::oid)";
+    private static final String POSTGRES_START =
+            "CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)";
+    private static final String POSTGRES_KEY =
+            "SELECT concat_ws('/', " + POSTGRES_START + ", current_database(), to_regclass('tallymq_txn')::oid)";
     private static final String MYSQL_KEY = "SELECT HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))";
 
     public static String readKey(Sql sql) throws SQLException {
@@ -24,9 +26,12 @@ public record Identity(String name, String id, String key) {
     }
 
     public static Identity read(Sql sql) throws SQLException {
-        String name = sql.row(sql.isPostgres()
-                ? "SELECT current_database() || '.' || relnamespace::regnamespace::text " + "FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass"
-                : "SELECT DATABASE()").text(0);
+        String name = sql.row(
+                        sql.isPostgres()
+                                ? "SELECT current_database() || '.' || relnamespace::regnamespace::text "
+                                        + "FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass"
+                                : "SELECT DATABASE()")
+                .text(0);
         String server = sql.isPostgres() ? sql.row("SELECT " + POSTGRES_START).text(0) : mysqlServer(sql);
         return new Identity(name, hash(name) + hash(server), readKey(sql));
     }
@@ -44,7 +49,8 @@ public record Identity(String name, String id, String key) {
         sql.rows(query).forEach(row -> variables.put(row.text(0), row.text(1)));
         String cluster = "";
         if ("ON".equals(variables.get("wsrep_on"))) {
-            cluster = sql.row("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'").text(1);
+            cluster = sql.row("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'")
+                    .text(1);
         } else if ("OFF".equals(variables.get("group_replication_single_primary_mode"))) {
             cluster = variables.getOrDefault("group_replication_group_name", "");
         }

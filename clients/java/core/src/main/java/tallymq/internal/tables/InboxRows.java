@@ -25,7 +25,12 @@ public record InboxRows(Sql sql, String group, String topic) {
         }
         // The rows of an earlier copy must not be pruned before this copy's time.
         for (String id : ids) {
-            sql.update("UPDATE tallymq_inbox SET created_ms = ? WHERE created_ms < ? AND " + byKey(), timeMs, timeMs, group, id);
+            sql.update(
+                    "UPDATE tallymq_inbox SET created_ms = ? WHERE created_ms < ? AND " + byKey(),
+                    timeMs,
+                    timeMs,
+                    group,
+                    id);
         }
         String unused = Sql.randomId();
         sql.replicateReads(() -> insert(unused, place, timeMs), () -> delete(List.of(unused), Long.MAX_VALUE));
@@ -39,9 +44,11 @@ public record InboxRows(Sql sql, String group, String topic) {
     /** Scans the group's next rows in the order of the primary key, for those that were created before a time. */
     public Page oldRows(String after, long beforeMs) throws SQLException {
         String following = " FROM tallymq_inbox WHERE consumer_group = ? AND message_id > " + sql.id();
-        List<String> end = sql.column("SELECT message_id" + following + " ORDER BY message_id LIMIT 1 OFFSET " + SCANNED_MAX, group, after);
+        List<String> end = sql.column(
+                "SELECT message_id" + following + " ORDER BY message_id LIMIT 1 OFFSET " + SCANNED_MAX, group, after);
         String last = end.isEmpty() ? "" : end.get(0);
-        String query = "SELECT message_id, queue, queue_offset" + following + " AND message_id <= " + sql.id() + " AND topic = ? AND created_ms < ?";
+        String query = "SELECT message_id, queue, queue_offset" + following + " AND message_id <= " + sql.id()
+                + " AND topic = ? AND created_ms < ?";
         var rows = new TreeMap<String, Place>();
         for (Sql.Row row : sql.rows(query, group, after, last.isEmpty() ? "z" : last, topic, beforeMs)) {
             rows.put(row.text(0), new Place(row.number(1), row.number(2)));
@@ -51,13 +58,21 @@ public record InboxRows(Sql sql, String group, String topic) {
 
     /** Deletes those of the rows that have not been renewed since a time. */
     public void delete(List<String> ids, long beforeMs) throws SQLException {
-        sql.deleteByKey("tallymq_inbox", "consumer_group = ? AND created_ms < ? AND message_id IN " + sql.ids(ids), group, beforeMs, ids);
+        sql.deleteByKey(
+                "tallymq_inbox",
+                "consumer_group = ? AND created_ms < ? AND message_id IN " + sql.ids(ids),
+                group,
+                beforeMs,
+                ids);
     }
 
     int insert(String id, Place place, long timeMs) throws SQLException {
-        String into = "tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms) " + "VALUES (?, ?, ?, ?, ?, GREATEST(?, " + sql.clock() + "))";
+        String into = "tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms) "
+                + "VALUES (?, ?, ?, ?, ?, GREATEST(?, " + sql.clock() + "))";
         return sql.insertOrIgnore(into, group, id, topic, place.queue(), place.offset(), timeMs);
     }
 
-    private String byKey() { return "consumer_group = ? AND message_id = " + sql.id(); }
+    private String byKey() {
+        return "consumer_group = ? AND message_id = " + sql.id();
+    }
 }

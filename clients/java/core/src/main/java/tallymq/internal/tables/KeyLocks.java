@@ -19,7 +19,8 @@ public record KeyLocks(Sql sql, String group, String topic) {
     public boolean lock(String keyHash, long queue, long token) throws SQLException {
         raise(keyHash, queue, token);
         // FOR UPDATE bypasses an old snapshot. A lock on the watermark would serialize all handlers of the queue.
-        String query = "SELECT token, (SELECT token FROM tallymq_turn WHERE " + OWN + " AND turn = ?) " + "FROM tallymq_turn WHERE " + OWN + " AND turn = ? FOR UPDATE";
+        String query = "SELECT token, (SELECT token FROM tallymq_turn WHERE " + OWN + " AND turn = ?) "
+                + "FROM tallymq_turn WHERE " + OWN + " AND turn = ? FOR UPDATE";
         Sql.Row tokens = sql.row(query, group, topic, WATERMARK + queue, group, topic, keyHash);
         return Math.max(tokens.number(0), tokens.number(1)) <= token;
     }
@@ -27,7 +28,8 @@ public record KeyLocks(Sql sql, String group, String topic) {
     /** Deletes the unused rows of one page. Returns where the next page starts, which is empty after the last. */
     public String clean(String after) throws SQLException {
         long beforeMs = sql.clockMs() - KEPT.toMillis();
-        String query = "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE " + OWN + " AND turn > ? AND turn < ? ORDER BY turn LIMIT " + Sql.IDS_MAX;
+        String query = "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE " + OWN
+                + " AND turn > ? AND turn < ? ORDER BY turn LIMIT " + Sql.IDS_MAX;
         List<Sql.Row> page = sql.rows(query, group, topic, after, WATERMARK);
         var old = new ArrayList<String>();
         var watermarks = new TreeMap<Long, Long>();
@@ -55,7 +57,8 @@ public record KeyLocks(Sql sql, String group, String topic) {
         String onMySql = """
                 ON DUPLICATE KEY UPDATE changed_ms = IF(VALUES(token) > token, VALUES(changed_ms), changed_ms),
                   token = GREATEST(token, VALUES(token))""";
-        String insert = "INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms) " + "VALUES (?, ?, ?, ?, ?, " + sql.clock() + ") ";
+        String insert = "INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms) "
+                + "VALUES (?, ?, ?, ?, ?, " + sql.clock() + ") ";
         sql.update(insert + (sql.isPostgres() ? onPostgres : onMySql), group, topic, name, queue, token);
     }
 }

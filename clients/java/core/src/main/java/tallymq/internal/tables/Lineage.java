@@ -18,7 +18,9 @@ public record Lineage(Sql sql, String own) {
     /** Records that this server is the primary now. */
     public void heartbeat() throws SQLException {
         if (hasReturned()) {
-            sql.update("UPDATE tallymq_relay SET token = " + sql.clock() + ", until_ms = token WHERE producer_group = ?", serverRow(own));
+            sql.update(
+                    "UPDATE tallymq_relay SET token = " + sql.clock() + ", until_ms = token WHERE producer_group = ?",
+                    serverRow(own));
         } else {
             touch("server", serverRow(own));
         }
@@ -76,9 +78,13 @@ public record Lineage(Sql sql, String own) {
     /** Inserts or renews a row. Of many clients, only the first in each interval writes. */
     private void touch(String kind, String name) throws SQLException {
         String now = sql.clock();
-        List<Sql.Row> ages = sql.rows("SELECT " + now + " - until_ms FROM tallymq_relay WHERE producer_group = ?", name);
+        List<Sql.Row> ages =
+                sql.rows("SELECT " + now + " - until_ms FROM tallymq_relay WHERE producer_group = ?", name);
         if (ages.isEmpty()) {
-            sql.insertOrIgnore("tallymq_relay (producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")", name, kind);
+            sql.insertOrIgnore(
+                    "tallymq_relay (producer_group, owner, token, until_ms) VALUES (?, ?, " + now + ", " + now + ")",
+                    name,
+                    kind);
         } else if (Math.abs(ages.get(0).number(0)) >= RENEW_AFTER_MS) {
             sql.update("UPDATE tallymq_relay SET until_ms = " + now + " WHERE producer_group = ?", name);
         }

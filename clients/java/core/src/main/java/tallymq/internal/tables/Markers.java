@@ -23,7 +23,8 @@ public record Markers(Sql sql) {
 
     /** Returns the ids that have a marker, without waiting for open transactions. */
     public Set<String> find(List<String> ids) throws SQLException {
-        List<String> found = sql.column("SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN " + sql.ids(ids), ids);
+        List<String> found =
+                sql.column("SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN " + sql.ids(ids), ids);
         if (!found.isEmpty()) {
             replicateReads();
         }
@@ -36,7 +37,8 @@ public record Markers(Sql sql) {
             replicateReads();
         }
         String query = "SELECT txn_id, state FROM tallymq_txn WHERE txn_id IN " + sql.ids(ids);
-        return sql.rows(query, ids).stream().collect(Collectors.toMap(row -> row.text(0), row -> row.number(1) == MARKER));
+        return sql.rows(query, ids).stream()
+                .collect(Collectors.toMap(row -> row.text(0), row -> row.number(1) == MARKER));
     }
 
     public void delete(int state, List<String> ids) throws SQLException {
@@ -48,7 +50,8 @@ public record Markers(Sql sql) {
     /** Returns the next page of ids whose age is in a range. */
     public List<String> page(int state, String after, Duration ageMin, Duration ageMax) throws SQLException {
         long nowMs = sql.clockMs();
-        String query = "SELECT txn_id FROM tallymq_txn WHERE state = ? AND txn_id > " + sql.id() + " AND created_ms BETWEEN ? AND ? ORDER BY txn_id LIMIT " + Sql.IDS_MAX;
+        String query = "SELECT txn_id FROM tallymq_txn WHERE state = ? AND txn_id > " + sql.id()
+                + " AND created_ms BETWEEN ? AND ? ORDER BY txn_id LIMIT " + Sql.IDS_MAX;
         return sql.column(query, state, after, nowMs - ageMax.toMillis(), nowMs - ageMin.toMillis());
     }
 

@@ -26,8 +26,16 @@ public record RelayTable(Sql sql) {
         }
         Instant time = message.deliveryTime();
         // The server converts the time, because MySQL's drivers assume that the session has the JVM's time zone.
-        String insert = "INSERT INTO tallymq_messages (topic, message_key, tag, headers, body_bytes, deliver_at) VALUES (?, ?, ?, ?, ?, "
-                + (sql.isPostgres() ? "to_timestamp" : "FROM_UNIXTIME") + "(NULLIF(?, 0) / 1000.0))";
-        sql.update(insert, message.topic(), message.key(), message.tag(), headers.toString(), encoded.body(), time == null ? 0 : time.toEpochMilli());
+        String insert =
+                "INSERT INTO tallymq_messages (topic, message_key, tag, headers, body_bytes, deliver_at) VALUES (?, ?, ?, ?, ?, "
+                        + (sql.isPostgres() ? "to_timestamp" : "FROM_UNIXTIME") + "(NULLIF(?, 0) / 1000.0))";
+        sql.update(
+                insert,
+                message.topic(),
+                message.key(),
+                message.tag(),
+                headers.toString(),
+                encoded.body(),
+                time == null ? 0 : time.toEpochMilli());
     }
 }

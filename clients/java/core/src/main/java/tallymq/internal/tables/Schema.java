@@ -11,7 +11,8 @@ import java.util.regex.Pattern;
 
 /** Creates and verifies the tables. */
 public record Schema(Sql sql) {
-    private static final Pattern CREATED_NAME = Pattern.compile("CREATE (?:TABLE|(?:UNIQUE )?INDEX) IF NOT EXISTS (\\w+)");
+    private static final Pattern CREATED_NAME =
+            Pattern.compile("CREATE (?:TABLE|(?:UNIQUE )?INDEX) IF NOT EXISTS (\\w+)");
 
     /** Fails unless the tables exist and can be read. */
     public void require(String... tables) throws SQLException {
@@ -54,10 +55,12 @@ public record Schema(Sql sql) {
     }
 
     private List<String> pending() throws SQLException {
-        List<String> present = sql.column(sql.isPostgres()
-                ? "SELECT relname FROM pg_class WHERE relname ~ '^tallymq_' AND pg_table_is_visible(oid)"
-                : "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()");
-        return script().lines().filter(line -> !line.startsWith("--"))
+        List<String> present = sql.column(
+                sql.isPostgres()
+                        ? "SELECT relname FROM pg_class WHERE relname ~ '^tallymq_' AND pg_table_is_visible(oid)"
+                        : "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()");
+        return script().lines()
+                .filter(line -> !line.startsWith("--"))
                 .filter(line -> CREATED_NAME.matcher(line).results().noneMatch(name -> present.contains(name.group(1))))
                 .toList();
     }

@@ -17,16 +17,22 @@ public record Sql(Connection connection, boolean isPostgres) {
 
     /** A result's row, in which NULL is an empty string. */
     record Row(List<String> columns) {
-        String text(int index) { return columns.get(index); }
+        String text(int index) {
+            return columns.get(index);
+        }
 
-        long number(int index) { return text(index).isEmpty() ? 0 : Long.parseLong(text(index)); }
+        long number(int index) {
+            return text(index).isEmpty() ? 0 : Long.parseLong(text(index));
+        }
     }
 
     interface Step {
         void run() throws SQLException;
     }
 
-    public long clockMs() throws SQLException { return row("SELECT " + clock()).number(0); }
+    public long clockMs() throws SQLException {
+        return row("SELECT " + clock()).number(0);
+    }
 
     /** Gives the transaction a mark that is lost when the transaction ends. */
     public void mark() throws SQLException {
@@ -89,26 +95,37 @@ public record Sql(Connection connection, boolean isPostgres) {
         return rows(text, parameters).stream().map(row -> row.text(0)).toList();
     }
 
-    boolean exists(String text, Object... parameters) throws SQLException { return !rows(text, parameters).isEmpty(); }
+    boolean exists(String text, Object... parameters) throws SQLException {
+        return !rows(text, parameters).isEmpty();
+    }
 
     /** Returns the expression for the database's time in Unix milliseconds. */
     String clock() {
-        return isPostgres ? "CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS BIGINT)" : "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)";
+        return isPostgres
+                ? "CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS BIGINT)"
+                : "(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)";
     }
 
     /** Returns a parameter for a CHAR(32) column. PostgreSQL's index needs the column's own type. */
-    String id() { return isPostgres ? "CAST(? AS bpchar)" : "?"; }
+    String id() {
+        return isPostgres ? "CAST(? AS bpchar)" : "?";
+    }
 
     /** Returns the parameters of an IN over a CHAR(32) column. */
-    String ids(Collection<String> ids) { return "(" + repeat(id(), ids.size()) + ")"; }
+    String ids(Collection<String> ids) {
+        return "(" + repeat(id(), ids.size()) + ")";
+    }
 
     int insertOrIgnore(String into, Object... parameters) throws SQLException {
-        return update(isPostgres ? "INSERT INTO " + into + " ON CONFLICT DO NOTHING" : "INSERT IGNORE INTO " + into, parameters);
+        return update(
+                isPostgres ? "INSERT INTO " + into + " ON CONFLICT DO NOTHING" : "INSERT IGNORE INTO " + into,
+                parameters);
     }
 
     /** Without the hint, MySQL may scan a small table and wait for the rows of open transactions. */
     void deleteByKey(String table, String condition, Object... parameters) throws SQLException {
-        String start = isPostgres ? "DELETE FROM " + table : "DELETE gone FROM " + table + " AS gone FORCE INDEX (PRIMARY)";
+        String start =
+                isPostgres ? "DELETE FROM " + table : "DELETE gone FROM " + table + " AS gone FORCE INDEX (PRIMARY)";
         update(start + " WHERE " + condition, parameters);
     }
 
@@ -127,9 +144,13 @@ public record Sql(Connection connection, boolean isPostgres) {
         }
     }
 
-    static String repeat(String item, int count) { return String.join(", ", Collections.nCopies(count, item)); }
+    static String repeat(String item, int count) {
+        return String.join(", ", Collections.nCopies(count, item));
+    }
 
-    static String randomId() { return UUID.randomUUID().toString().replace("-", ""); }
+    static String randomId() {
+        return UUID.randomUUID().toString().replace("-", "");
+    }
 
     private static void bind(PreparedStatement statement, Object[] parameters) throws SQLException {
         int index = 1;

@@ -9,17 +9,29 @@ public final class SqlErrors {
     private SqlErrors() {}
 
     /** Returns whether a concurrent transaction made this one fail, so that running it again may succeed. */
-    public static boolean isConflict(Throwable error) { return has(error, "40001|40P01|1020|1213"); }
+    public static boolean isConflict(Throwable error) {
+        return has(error, "40001|40P01|1020|1213");
+    }
 
-    public static boolean isLocked(Throwable error) { return isConflict(error) || has(error, "55P03|1205"); }
+    public static boolean isLocked(Throwable error) {
+        return isConflict(error) || has(error, "55P03|1205");
+    }
 
-    public static boolean isLostConnection(Throwable error) { return has(error, "08...|57P0.|1053|1927"); }
+    public static boolean isLostConnection(Throwable error) {
+        return has(error, "08...|57P0.|1053|1927");
+    }
 
-    public static boolean isDuplicateKey(Throwable error) { return has(error, "23505|1062"); }
+    public static boolean isDuplicateKey(Throwable error) {
+        return has(error, "23505|1062");
+    }
 
-    static boolean isMissingTable(Throwable error) { return has(error, "42P01|1146"); }
+    static boolean isMissingTable(Throwable error) {
+        return has(error, "42P01|1146");
+    }
 
-    static boolean isForbidden(Throwable error) { return has(error, "42501|1142|1143"); }
+    static boolean isForbidden(Throwable error) {
+        return has(error, "42501|1142|1143");
+    }
 
     /** Returns an exception that adds the remedy, if there is one. */
     public static TallyException explain(SQLException error) {
