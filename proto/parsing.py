@@ -1,6 +1,6 @@
 """Parse values as people write them, for the client, the command line, the settings and the console.
 
-docs/values.md lists the forms. This module uses only the standard library.
+docs/configuration.md lists the forms. This module uses only the standard library.
 """
 
 from __future__ import annotations

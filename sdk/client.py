@@ -83,7 +83,7 @@ class Tally(Registry):
             either argument, TALLYMQ_CREDENTIAL or TALLYMQ_CREDENTIAL_FILE is used.
         guard: Whether a commit that the program makes inside a `transaction()` block or a handler is postponed until
             the block or handler ends. With False such a commit is real, so a failure after it can separate a change
-            from its message or its inbox row: see docs/guides/README.md.
+            from its message or its inbox row: see docs/guides/transactions.md.
 
     Raises:
         ConfigurationError: An argument is invalid.

@@ -1,4 +1,4 @@
-"""Continues a message's OpenTelemetry trace in a `receive()` loop. See docs/guides/tracing.md."""
+"""Continues a message's OpenTelemetry trace in a `receive()` loop. See docs/guides/opentelemetry.md."""
 
 from __future__ import annotations
 
