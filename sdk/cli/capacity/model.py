@@ -16,7 +16,7 @@ DISK_FIXED_BYTES = 2 << 30
 # CPU time of a follower on the reference machine, with 256 concurrent callers of the SDK. A leader takes twice as much.
 # Larger messages also make for more group commits, so it is not linear. `benchmarks.capacity --fit` prints the values.
 SIZES_BYTES = (64, 1024, 8192)
-MESSAGE_US = {"transactions": (11.5, 25.0, 70.0), "publish": (7.0, 11.0, 43.0)}
+MESSAGE_US = {"transactions": (20.5, 25.0, 94.0), "publish": (9.0, 13.5, 68.0)}
 DELIVERY_US = (20.0, 21.0, 32.0)
 # What a message adds if it shares no frame. From 128 clients of one caller each, on Intel Xeon cores.
 LONE_US = {"transactions": 330.0, "publish": 150.0}
