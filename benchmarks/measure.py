@@ -67,7 +67,8 @@ def medians(repeats: Sequence[Figures]) -> Figures:
     for each in fields(Figures)[1:]:
         values = [getattr(one, each.name) for one in repeats]
         if isinstance(values[0], list):
-            found[each.name] = [statistics.median(places) for places in zip(*values, strict=True)]
+            # The leader differs between runs, so the median of each node could be that of a follower every time.
+            found[each.name] = sorted(values, key=sum)[len(values) // 2]
         elif isinstance(values[0], dict):
             found[each.name] = {name: statistics.median([one[name] for one in values]) for name in values[0]}
         elif not isinstance(values[0], str):

@@ -102,6 +102,11 @@ def test_figures_are_medians_and_the_spread_is_that_of_the_rate() -> None:
     assert len(found.cpu_us_servers) == 3
 
 
+def test_the_medians_include_the_leader_when_each_run_has_another() -> None:
+    runs = [[90.0, 10.0, 10.0], [10.0, 70.0, 10.0], [10.0, 10.0, 80.0]]
+    assert medians([figures(cpu_us_servers=run) for run in runs]).cpu_us_servers == [10.0, 10.0, 80.0]
+
+
 def test_rows_are_selected_by_key_and_long_ones_only_explicitly() -> None:
     assert len({work.key for work in WORKS}) == len(WORKS)
     assert [work.key for work in choose("sdk, small")] == ["small", "sdk"]
