@@ -131,6 +131,7 @@
                 <exclude>META-INF/versions/**</exclude>
                 <exclude>META-INF/*.properties</exclude>
                 <exclude>META-INF/INDEX.LIST</exclude>
+                <exclude>META-INF/MANIFEST.MF</exclude>
                 <exclude>**/*.proto</exclude>
               </excludes>
             </filter>

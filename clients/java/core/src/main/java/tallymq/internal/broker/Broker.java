@@ -39,7 +39,7 @@ public final class Broker implements AutoCloseable {
     private final Settings.Cluster settings;
     private final Nodes nodes;
     private final ScheduledExecutorService timer = Threads.daemons("timer", 1);
-    private final Set<CompletableFuture<?>> running = ConcurrentHashMap.newKeySet();
+    private final Set<Call<?, ?>> running = ConcurrentHashMap.newKeySet();
 
     public Broker(Settings.Cluster settings) {
         this.settings = settings;
@@ -64,8 +64,8 @@ public final class Broker implements AutoCloseable {
     /** Starts a call that the broker may hold for {@code waitMs}. */
     public <Q, R> CompletableFuture<R> start(MethodDescriptor<Q, R> method, Q request, long waitMs) {
         var call = new Call<>(method, request, waitMs);
-        running.add(call.result);
-        call.result.whenComplete((reply, error) -> running.remove(call.result));
+        running.add(call);
+        call.result.whenComplete((reply, error) -> running.remove(call));
         call.attempt(0);
         return call.result;
     }
@@ -110,7 +110,7 @@ public final class Broker implements AutoCloseable {
     @Override
     public void close() {
         timer.shutdownNow();
-        running.forEach(call -> call.completeExceptionally(new TallyException("The client is closed.")));
+        running.forEach(call -> call.result.completeExceptionally(new TallyException("The client is closed.")));
         nodes.close();
     }
 
