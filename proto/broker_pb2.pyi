@@ -6,7 +6,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Message(_message.Message):
-    __slots__ = ("topic", "key", "tag", "headers", "body", "delivery_time_ms", "priority")
+    __slots__ = ("topic", "key", "tag", "headers", "body", "delivery_time_ms", "priority", "derived_from", "keys")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -21,6 +21,8 @@ class Message(_message.Message):
     BODY_FIELD_NUMBER: _ClassVar[int]
     DELIVERY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
+    DERIVED_FROM_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
     topic: str
     key: str
     tag: str
@@ -28,7 +30,9 @@ class Message(_message.Message):
     body: bytes
     delivery_time_ms: int
     priority: int
-    def __init__(self, topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., delivery_time_ms: _Optional[int] = ..., priority: _Optional[int] = ...) -> None: ...
+    derived_from: str
+    keys: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., delivery_time_ms: _Optional[int] = ..., priority: _Optional[int] = ..., derived_from: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SendRequest(_message.Message):
     __slots__ = ("messages", "request_id")
@@ -59,28 +63,32 @@ class CancelReply(_message.Message):
     def __init__(self, already_cancelled: bool = ...) -> None: ...
 
 class PrepareTransactionRequest(_message.Message):
-    __slots__ = ("producer_group", "messages", "request_id", "check_after_ms")
+    __slots__ = ("producer_group", "messages", "request_id", "check_after_ms", "database")
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
     CHECK_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
     producer_group: str
     messages: _containers.RepeatedCompositeFieldContainer[Message]
     request_id: str
     check_after_ms: int
-    def __init__(self, producer_group: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., request_id: _Optional[str] = ..., check_after_ms: _Optional[int] = ...) -> None: ...
+    database: str
+    def __init__(self, producer_group: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., request_id: _Optional[str] = ..., check_after_ms: _Optional[int] = ..., database: _Optional[str] = ...) -> None: ...
 
 class PrepareTransactionReply(_message.Message):
-    __slots__ = ("transaction_id", "id", "message_ids", "duplicate")
+    __slots__ = ("transaction_id", "id", "message_ids", "duplicate", "database")
     TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     MESSAGE_IDS_FIELD_NUMBER: _ClassVar[int]
     DUPLICATE_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
     transaction_id: str
     id: str
     message_ids: _containers.RepeatedScalarFieldContainer[str]
     duplicate: bool
-    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., duplicate: bool = ...) -> None: ...
+    database: str
+    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., message_ids: _Optional[_Iterable[str]] = ..., duplicate: bool = ..., database: _Optional[str] = ...) -> None: ...
 
 class EndTransactionRequest(_message.Message):
     __slots__ = ("transaction_id",)
@@ -101,7 +109,7 @@ class ChecksRequest(_message.Message):
     def __init__(self, producer_group: _Optional[str] = ..., heartbeat_ms: _Optional[int] = ...) -> None: ...
 
 class TransactionCheck(_message.Message):
-    __slots__ = ("transaction_id", "id", "request_id", "messages", "truncated", "prepare_time_ms", "attempt", "heartbeat")
+    __slots__ = ("transaction_id", "id", "request_id", "messages", "truncated", "prepare_time_ms", "attempt", "heartbeat", "database")
     TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REQUEST_ID_FIELD_NUMBER: _ClassVar[int]
@@ -110,6 +118,7 @@ class TransactionCheck(_message.Message):
     PREPARE_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
     HEARTBEAT_FIELD_NUMBER: _ClassVar[int]
+    DATABASE_FIELD_NUMBER: _ClassVar[int]
     transaction_id: str
     id: str
     request_id: str
@@ -118,7 +127,8 @@ class TransactionCheck(_message.Message):
     prepare_time_ms: int
     attempt: int
     heartbeat: bool
-    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[CheckedMessage, _Mapping]]] = ..., truncated: bool = ..., prepare_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., heartbeat: bool = ...) -> None: ...
+    database: str
+    def __init__(self, transaction_id: _Optional[str] = ..., id: _Optional[str] = ..., request_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[CheckedMessage, _Mapping]]] = ..., truncated: bool = ..., prepare_time_ms: _Optional[int] = ..., attempt: _Optional[int] = ..., heartbeat: bool = ..., database: _Optional[str] = ...) -> None: ...
 
 class CheckedMessage(_message.Message):
     __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression")
@@ -180,7 +190,7 @@ class ReceiveReply(_message.Message):
     def __init__(self, messages: _Optional[_Iterable[_Union[ReceivedMessage, _Mapping]]] = ...) -> None: ...
 
 class ReceivedMessage(_message.Message):
-    __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression", "receipt", "attempt", "visible_time_ms", "lease_until_ms", "queue", "offset", "key_hash", "fencing_token", "outbox_id", "replay_epoch", "inbox_id", "priority", "first_copy_time_ms", "suspect", "origin")
+    __slots__ = ("id", "topic", "key", "tag", "headers", "body", "compression", "receipt", "attempt", "visible_time_ms", "lease_until_ms", "queue", "offset", "key_hash", "fencing_token", "outbox_id", "replay_epoch", "inbox_id", "priority", "first_copy_time_ms", "suspect", "cause", "origin")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -209,6 +219,7 @@ class ReceivedMessage(_message.Message):
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     FIRST_COPY_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     SUSPECT_FIELD_NUMBER: _ClassVar[int]
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
     ORIGIN_FIELD_NUMBER: _ClassVar[int]
     id: str
     topic: str
@@ -231,8 +242,9 @@ class ReceivedMessage(_message.Message):
     priority: int
     first_copy_time_ms: int
     suspect: bool
+    cause: str
     origin: str
-    def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ..., receipt: _Optional[str] = ..., attempt: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., key_hash: _Optional[str] = ..., fencing_token: _Optional[int] = ..., outbox_id: _Optional[str] = ..., replay_epoch: _Optional[int] = ..., inbox_id: _Optional[str] = ..., priority: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., suspect: bool = ..., origin: _Optional[str] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ..., receipt: _Optional[str] = ..., attempt: _Optional[int] = ..., visible_time_ms: _Optional[int] = ..., lease_until_ms: _Optional[int] = ..., queue: _Optional[int] = ..., offset: _Optional[int] = ..., key_hash: _Optional[str] = ..., fencing_token: _Optional[int] = ..., outbox_id: _Optional[str] = ..., replay_epoch: _Optional[int] = ..., inbox_id: _Optional[str] = ..., priority: _Optional[int] = ..., first_copy_time_ms: _Optional[int] = ..., suspect: bool = ..., cause: _Optional[str] = ..., origin: _Optional[str] = ...) -> None: ...
 
 class BroadcastRequest(_message.Message):
     __slots__ = ("topic", "cursor", "max_messages", "wait_ms", "start_at_earliest", "tags", "where", "start_at_time_ms", "decompress")

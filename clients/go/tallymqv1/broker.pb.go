@@ -33,8 +33,16 @@ type Message struct {
 	Body           []byte                 `protobuf:"bytes,5,opt,name=body,proto3" json:"body,omitempty"`
 	DeliveryTimeMs int64                  `protobuf:"varint,6,opt,name=delivery_time_ms,json=deliveryTimeMs,proto3" json:"delivery_time_ms,omitempty"` // Optional: not delivered before this time, at most 366 days ahead.
 	Priority       uint32                 `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`                                     // 0 to 9. On a topic with priorities, higher ones are delivered first.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set it on each message that a handler publishes: the handled message's `cause`, a colon, and a number that counts
+	// this run's messages with this topic and tag from 1, across calls. The broker derives the `outbox_id` from it, so
+	// the next inbox skips the copy from a repeated run. It takes up to two headers. With an empty cause, as in ":1", the
+	// message gets no such id. A server before 0.5.0 ignores this field.
+	DerivedFrom string `protobuf:"bytes,8,opt,name=derived_from,json=derivedFrom,proto3" json:"derived_from,omitempty"`
+	// Up to 16 search keys of 1 to 255 bytes, such as an order number, for `tallymq message trace` and
+	// `tallymq reconcile --sent-query`. A server before 0.5.0 ignores this field.
+	Keys          []string `protobuf:"bytes,9,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Message) Reset() {
@@ -114,6 +122,20 @@ func (x *Message) GetPriority() uint32 {
 		return x.Priority
 	}
 	return 0
+}
+
+func (x *Message) GetDerivedFrom() string {
+	if x != nil {
+		return x.DerivedFrom
+	}
+	return ""
+}
+
+func (x *Message) GetKeys() []string {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
 }
 
 type SendRequest struct {
@@ -314,6 +336,9 @@ type PrepareTransactionRequest struct {
 	Messages      []*Message             `protobuf:"bytes,2,rep,name=messages,proto3" json:"messages,omitempty"`                                // As for Send.
 	RequestId     string                 `protobuf:"bytes,3,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`             // As for Send. Checks repeat it.
 	CheckAfterMs  uint32                 `protobuf:"varint,4,opt,name=check_after_ms,json=checkAfterMs,proto3" json:"check_after_ms,omitempty"` // Delay before the first check: 1,000 to 86,400,000; default 6,000.
+	// The id of the database that gets the marker row: 32 lower-case hex digits, computed as in docs/table-sql.md. Checks
+	// repeat it, so that a checker on a copy of the database does not roll the transaction back. Optional.
+	Database      string `protobuf:"bytes,5,opt,name=database,proto3" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -376,12 +401,20 @@ func (x *PrepareTransactionRequest) GetCheckAfterMs() uint32 {
 	return 0
 }
 
+func (x *PrepareTransactionRequest) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
+}
+
 type PrepareTransactionReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	TransactionId string                 `protobuf:"bytes,1,opt,name=transaction_id,json=transactionId,proto3" json:"transaction_id,omitempty"` // Pass it to Commit or Rollback.
 	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`                                            // 32 hex digits, for the marker row and `tallymq transaction show`.
 	MessageIds    []string               `protobuf:"bytes,3,rep,name=message_ids,json=messageIds,proto3" json:"message_ids,omitempty"`          // In request order.
 	Duplicate     bool                   `protobuf:"varint,4,opt,name=duplicate,proto3" json:"duplicate,omitempty"`                             // An earlier call with this request_id prepared it; it may be committed already.
+	Database      string                 `protobuf:"bytes,5,opt,name=database,proto3" json:"database,omitempty"`                                // As in the request. Empty from a server before 0.5.0, which has ignored it.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -442,6 +475,13 @@ func (x *PrepareTransactionReply) GetDuplicate() bool {
 		return x.Duplicate
 	}
 	return false
+}
+
+func (x *PrepareTransactionReply) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
 }
 
 type EndTransactionRequest struct {
@@ -586,6 +626,9 @@ type TransactionCheck struct {
 	PrepareTimeMs int64                  `protobuf:"varint,6,opt,name=prepare_time_ms,json=prepareTimeMs,proto3" json:"prepare_time_ms,omitempty"`
 	Attempt       uint32                 `protobuf:"varint,7,opt,name=attempt,proto3" json:"attempt,omitempty"`     // 1 for the first check.
 	Heartbeat     bool                   `protobuf:"varint,8,opt,name=heartbeat,proto3" json:"heartbeat,omitempty"` // This is no check, and its other fields are empty. Sent only on request.
+	// The id of the transaction's database. A missing marker row proves a rollback only there, or in its successor after
+	// a restart or failover: see docs/table-sql.md. Empty if the producer named none, and from a server before 0.5.0.
+	Database      string `protobuf:"bytes,9,opt,name=database,proto3" json:"database,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -674,6 +717,13 @@ func (x *TransactionCheck) GetHeartbeat() bool {
 		return x.Heartbeat
 	}
 	return false
+}
+
+func (x *TransactionCheck) GetDatabase() string {
+	if x != nil {
+		return x.Database
+	}
+	return ""
 }
 
 type CheckedMessage struct {
@@ -965,15 +1015,18 @@ type ReceivedMessage struct {
 	Offset          int64                  `protobuf:"varint,13,opt,name=offset,proto3" json:"offset,omitempty"`
 	KeyHash         string                 `protobuf:"bytes,14,opt,name=key_hash,json=keyHash,proto3" json:"key_hash,omitempty"`                 // On a key-ordered topic: 16 hex digits, the name of the key's lock row.
 	FencingToken    int64                  `protobuf:"varint,15,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"` // On a key-ordered topic: grows with every delivery of the key. Otherwise 0.
-	OutboxId        string                 `protobuf:"bytes,16,opt,name=outbox_id,json=outboxId,proto3" json:"outbox_id,omitempty"`              // Set if an SDK's outbox or handler sent it: a second key for the inbox.
+	OutboxId        string                 `protobuf:"bytes,16,opt,name=outbox_id,json=outboxId,proto3" json:"outbox_id,omitempty"`              // Set if an outbox, a relay or a handler sent it: a second key for the inbox.
 	ReplayEpoch     int64                  `protobuf:"varint,17,opt,name=replay_epoch,json=replayEpoch,proto3" json:"replay_epoch,omitempty"`    // Not 0 if an operator has reset the group to apply the message again.
 	InboxId         string                 `protobuf:"bytes,18,opt,name=inbox_id,json=inboxId,proto3" json:"inbox_id,omitempty"`                 // The key of the inbox row: `id`, unless there is a replay epoch.
 	Priority        uint32                 `protobuf:"varint,19,opt,name=priority,proto3" json:"priority,omitempty"`
 	FirstCopyTimeMs int64                  `protobuf:"varint,20,opt,name=first_copy_time_ms,json=firstCopyTimeMs,proto3" json:"first_copy_time_ms,omitempty"` // Not 0 if its sender ran again for a repair: the earliest time of a first copy.
 	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // With refund_expired: an earlier lease of this message ran out.
-	Origin          string                 `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`                                              // The cluster that a mirror copied it from; empty if it was published here.
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For `derived_from` in the messages that the handler publishes. Opaque, and needs no escaping in JSON. Empty from
+	// Read, and from a server before 0.5.0.
+	Cause         string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
+	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReceivedMessage) Reset() {
@@ -1151,6 +1204,13 @@ func (x *ReceivedMessage) GetSuspect() bool {
 		return x.Suspect
 	}
 	return false
+}
+
+func (x *ReceivedMessage) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
 }
 
 func (x *ReceivedMessage) GetOrigin() string {
@@ -1593,7 +1653,7 @@ var File_tallymq_proto_broker_proto protoreflect.FileDescriptor
 const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\n" +
 	"\x1atallymq/proto/broker.proto\x12\n" +
-	"tallymq.v1\"\x95\x02\n" +
+	"tallymq.v1\"\xcc\x02\n" +
 	"\aMessage\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
@@ -1601,7 +1661,9 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\aheaders\x18\x04 \x03(\v2 .tallymq.v1.Message.HeadersEntryR\aheaders\x12\x12\n" +
 	"\x04body\x18\x05 \x01(\fR\x04body\x12(\n" +
 	"\x10delivery_time_ms\x18\x06 \x01(\x03R\x0edeliveryTimeMs\x12\x1a\n" +
-	"\bpriority\x18\a \x01(\rR\bpriority\x1a:\n" +
+	"\bpriority\x18\a \x01(\rR\bpriority\x12!\n" +
+	"\fderived_from\x18\b \x01(\tR\vderivedFrom\x12\x12\n" +
+	"\x04keys\x18\t \x03(\tR\x04keys\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"]\n" +
@@ -1617,25 +1679,27 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\n" +
 	"message_id\x18\x01 \x01(\tR\tmessageId\":\n" +
 	"\vCancelReply\x12+\n" +
-	"\x11already_cancelled\x18\x01 \x01(\bR\x10alreadyCancelled\"\xb8\x01\n" +
+	"\x11already_cancelled\x18\x01 \x01(\bR\x10alreadyCancelled\"\xd4\x01\n" +
 	"\x19PrepareTransactionRequest\x12%\n" +
 	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12/\n" +
 	"\bmessages\x18\x02 \x03(\v2\x13.tallymq.v1.MessageR\bmessages\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x03 \x01(\tR\trequestId\x12$\n" +
-	"\x0echeck_after_ms\x18\x04 \x01(\rR\fcheckAfterMs\"\x8f\x01\n" +
+	"\x0echeck_after_ms\x18\x04 \x01(\rR\fcheckAfterMs\x12\x1a\n" +
+	"\bdatabase\x18\x05 \x01(\tR\bdatabase\"\xab\x01\n" +
 	"\x17PrepareTransactionReply\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1f\n" +
 	"\vmessage_ids\x18\x03 \x03(\tR\n" +
 	"messageIds\x12\x1c\n" +
-	"\tduplicate\x18\x04 \x01(\bR\tduplicate\">\n" +
+	"\tduplicate\x18\x04 \x01(\bR\tduplicate\x12\x1a\n" +
+	"\bdatabase\x18\x05 \x01(\tR\bdatabase\">\n" +
 	"\x15EndTransactionRequest\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\"\x15\n" +
 	"\x13EndTransactionReply\"Y\n" +
 	"\rChecksRequest\x12%\n" +
 	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12!\n" +
-	"\fheartbeat_ms\x18\x02 \x01(\rR\vheartbeatMs\"\x9e\x02\n" +
+	"\fheartbeat_ms\x18\x02 \x01(\rR\vheartbeatMs\"\xba\x02\n" +
 	"\x10TransactionCheck\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x1d\n" +
@@ -1645,7 +1709,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\ttruncated\x18\x05 \x01(\bR\ttruncated\x12&\n" +
 	"\x0fprepare_time_ms\x18\x06 \x01(\x03R\rprepareTimeMs\x12\x18\n" +
 	"\aattempt\x18\a \x01(\rR\aattempt\x12\x1c\n" +
-	"\theartbeat\x18\b \x01(\bR\theartbeat\"\x8f\x02\n" +
+	"\theartbeat\x18\b \x01(\bR\theartbeat\x12\x1a\n" +
+	"\bdatabase\x18\t \x01(\tR\bdatabase\"\x8f\x02\n" +
 	"\x0eCheckedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -1673,7 +1738,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0erefund_expired\x18\f \x01(\bR\rrefundExpired\x12'\n" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xd8\x05\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xee\x05\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -1696,7 +1761,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\binbox_id\x18\x12 \x01(\tR\ainboxId\x12\x1a\n" +
 	"\bpriority\x18\x13 \x01(\rR\bpriority\x12+\n" +
 	"\x12first_copy_time_ms\x18\x14 \x01(\x03R\x0ffirstCopyTimeMs\x12\x18\n" +
-	"\asuspect\x18\x15 \x01(\bR\asuspect\x12\x17\n" +
+	"\asuspect\x18\x15 \x01(\bR\asuspect\x12\x14\n" +
+	"\x05cause\x18\x16 \x01(\tR\x05cause\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
