@@ -76,7 +76,7 @@ def _encode(values: Mapping[str, bytes], number: str, derived_ids: set[str], *, 
             values.get("body") or values.get("body_bytes", b""),
             key=values.get("message_key") or values.get("key_bytes", b""),
             tag=_tag(values.get("tag", b"")),
-            headers=headers,
+            headers=dict(headers),
             deliver_at=_delivery_time(values.get("deliver_at", b"")),
         )
         # A value without a colon was copied from another message, like the other reserved headers.
