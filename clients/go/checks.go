@@ -34,7 +34,7 @@ const (
 	Rollback
 )
 
-// HalfMessage is a message in doubt, which any process of the service may have prepared.
+// HalfMessage is a message in doubt, which any process with this Config.Service may have prepared.
 type HalfMessage struct {
 	Message
 	// ID is the id that Half.ID returned.

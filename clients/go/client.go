@@ -33,8 +33,8 @@ type Config struct {
 	Token func(context.Context) (string, error)
 
 	// Timeout is how long the client retries a request, and how long running handlers get after a shutdown has begun.
-	// The default is 30 s, and the maximum 10 minutes. A call that is queued behind a stuck frame can take up to twice
-	// as long; its context can end it sooner.
+	// The default is 30 s, and the maximum 10 minutes. A call that is queued behind a stuck frame can take about twice
+	// as long, plus 6 s; its context can end it sooner.
 	Timeout time.Duration
 	// BufferBytes limits the messages that wait to be stored. Further callers block. The default is 64 MiB, and the
 	// minimum 8 MiB.
@@ -64,19 +64,22 @@ type Client struct {
 	producer *producer
 	codec    codec
 
-	// stopping ends when Close begins, and alive when the client no longer talks to the cluster.
-	stopping, alive context.Context
-	stop, kill      context.CancelFunc
+	// These end in turn: stopping when Close begins, accepting when the consumers have stopped, and alive when the
+	// client no longer talks to the cluster.
+	stopping, accepting, alive context.Context
+	stop, refuse, kill         context.CancelFunc
 
-	mu        sync.Mutex     // orders the additions to the wait groups before Close waits for them
-	users     sync.WaitGroup // running transactions and consumers
-	tasks     sync.WaitGroup // background work
-	closeOnce sync.Once
+	mu           sync.Mutex     // orders the additions to the wait groups before Close waits for them
+	consumers    sync.WaitGroup // calls of Consume and Run
+	transactions sync.WaitGroup // calls of Transact
+	tasks        sync.WaitGroup // background work
+	closeOnce    sync.Once
 
 	database      atomic.Pointer[database]
 	startSessions sync.Once
-	suspects      sync.Mutex // lets one suspect message run at a time
-	logged        sync.Map   // when each recurring problem was last logged
+	turns         *turns
+	warnedCallers sync.Map // the lines that have called Publish inside a transaction
+	logged        sync.Map // when each recurring problem was last logged
 }
 
 // NewClient returns a client. It connects in the background, so a program can start while the cluster is down; Ping
@@ -87,9 +90,10 @@ func NewClient(config Config) (*Client, error) {
 	if err := config.validate(); err != nil {
 		return nil, fmt.Errorf("tallymq: invalid configuration: %w", err)
 	}
-	c := &Client{config: config, log: cmp.Or(config.Logger, slog.Default())}
+	c := &Client{config: config, log: cmp.Or(config.Logger, slog.Default()), turns: newTurns()}
 	c.alive, c.kill = context.WithCancel(context.Background())
-	c.stopping, c.stop = context.WithCancel(c.alive)
+	c.accepting, c.refuse = context.WithCancel(c.alive)
+	c.stopping, c.stop = context.WithCancel(c.accepting)
 	c.cluster = newCluster(c)
 	c.producer = newProducer(c)
 	c.tasks.Go(c.cluster.monitor)
@@ -131,14 +135,14 @@ func (c *Client) Ping(ctx context.Context) error {
 }
 
 // Close stops the consumers, waits for running handlers and transactions, and sends the decisions that are queued.
+// The client takes new messages and transactions until its handlers have returned.
+//
 // If ctx ends first, Close returns its error; checks and expiring leases then resolve what is left. Close the database
 // only afterwards.
 func (c *Client) Close(ctx context.Context) (err error) {
 	c.closeOnce.Do(func() {
-		c.mu.Lock()
-		c.stop()
-		c.mu.Unlock()
-		if err = wait(ctx, &c.users); err == nil {
+		err = c.drain(ctx, c.stop, &c.consumers)
+		if err = cmp.Or(err, c.drain(ctx, c.refuse, &c.transactions)); err == nil {
 			err = c.producer.flush(ctx)
 		}
 		if db := c.database.Load(); db != nil && err == nil {
@@ -153,15 +157,35 @@ func (c *Client) Close(ctx context.Context) (err error) {
 	return err
 }
 
-// enter registers work that Close must wait for. The caller ends it with c.users.Done.
-func (c *Client) enter() error {
+// enter adds work to a group that Close waits for, unless the phase in which such work may begin has ended.
+func (c *Client) enter(phase context.Context, group *sync.WaitGroup) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.stopping.Err() != nil {
+	if phase.Err() != nil {
 		return ErrClosed
 	}
-	c.users.Add(1)
+	group.Add(1)
 	return nil
+}
+
+// drain ends a phase, and waits for its work until ctx ends.
+func (c *Client) drain(ctx context.Context, endPhase context.CancelFunc, group *sync.WaitGroup) error {
+	c.mu.Lock()
+	endPhase()
+	c.mu.Unlock()
+	return wait(ctx, group)
+}
+
+// runConsumers calls run with a context that also ends when Close begins. Close waits for the call.
+func (c *Client) runConsumers(ctx context.Context, run func(context.Context) error) error {
+	if err := c.enter(c.stopping, &c.consumers); err != nil {
+		return err
+	}
+	defer c.consumers.Done()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(c.stopping, cancel)()
+	return run(ctx)
 }
 
 // background starts a task that must end with c.alive.
@@ -185,8 +209,21 @@ func (c *Client) logRarely(level slog.Level, subject, message string, args ...an
 
 // Publish stores a message, which becomes visible at once, and returns its id. The client resends it until the
 // Timeout, and the cluster stores it once. Messages that one goroutine publishes with the same key keep their order.
+// After ErrOutcomeUnknown, the key's next message waits until the broker can no longer store this message.
+//
+// Publish is no part of a database transaction, and logs a warning inside one. Use Out.Publish there, or see Immediate.
 func (c *Client) Publish(ctx context.Context, message Message) (ID, error) {
-	it, err := c.send(ctx, publishing, message, tables.Stamp{})
+	c.warnInTransaction(ctx, message.Topic)
+	return c.publish(ctx, message, nil)
+}
+
+func (c *Client) publish(ctx context.Context, message Message, request *requestKey) (ID, error) {
+	encoded, err := c.accept(ctx, message)
+	if err != nil {
+		return ID{}, err
+	}
+	encoded.request = request
+	it, err := c.producer.send(ctx, publishing, encoded)
 	if err != nil {
 		return ID{}, err
 	}
@@ -203,22 +240,27 @@ func (c *Client) Prepare(ctx context.Context, message Message) (*Half, error) {
 		return nil, errors.New("tallymq: Prepare needs Config.Service and Config.Check")
 	}
 	c.answerChecks()
-	it, err := c.send(ctx, preparing, message, tables.NoDatabase)
+	encoded, err := c.accept(ctx, message)
+	if err != nil {
+		return nil, err
+	}
+	it, err := c.producer.send(ctx, preparing, encoded.stamped(tables.NoDatabase))
 	if err != nil {
 		return nil, err
 	}
 	return &Half{c.producer, it.id, it.handle}, nil
 }
 
-func (c *Client) send(ctx context.Context, kind kind, message Message, stamp tables.Stamp) (*item, error) {
-	if c.stopping.Err() != nil {
-		return nil, ErrClosed
+// accept validates and encodes a message, unless the client is closed.
+func (c *Client) accept(ctx context.Context, message Message) (outgoing, error) {
+	if c.accepting.Err() != nil {
+		return outgoing{}, ErrClosed
 	}
 	record, err := c.newRecord(ctx, &message)
 	if err != nil {
-		return nil, err
+		return outgoing{}, err
 	}
-	return c.producer.send(ctx, kind, encode(&message, record).stamped(stamp))
+	return encode(&message, record), nil
 }
 
 // Half is a prepared message. Its first decision wins, and repeating that decision is harmless.

@@ -69,7 +69,7 @@ type cluster struct {
 	spreadMs  atomic.Uint32
 	busyUntil atomic.Int64 // as the time since started
 
-	// The service's time is clockMs plus the time since started, whatever the local wall clock says.
+	// The broker's time is clockMs plus the time since started, whatever the local wall clock says.
 	started      time.Time
 	clockMs      atomic.Int64
 	clockIsExact atomic.Bool // set once a leader has corrected the clock
@@ -103,7 +103,7 @@ func newCluster(client *Client) *cluster {
 	return c
 }
 
-// nowMs returns the service's time in Unix milliseconds.
+// nowMs returns the broker's time in Unix milliseconds.
 func (c *cluster) nowMs() int64 {
 	return c.clockMs.Load() + time.Since(c.started).Milliseconds()
 }

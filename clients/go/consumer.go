@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -29,10 +31,7 @@ type outage struct {
 func (o *outage) Error() string { return o.cause.Error() }
 func (o *outage) Unwrap() error { return o.cause }
 
-var (
-	errGiveBack = errors.New("the message is given back unhandled")
-	errGoexit   = errors.New("the handler ended its goroutine")
-)
+var errGiveBack = errors.New("the message is given back unhandled")
 
 // leased identifies one delivery of a message.
 type leased struct {
@@ -61,20 +60,20 @@ type consumer struct {
 	handle  func(context.Context, *Delivery) error
 	id      uint64
 	log     *slog.Logger
+	// connections limits the running handlers of a store. It is nil if there is no limit.
+	connections *semaphore.Weighted
 
 	// stopping ends when the shutdown begins, handling when running handlers must give up, and reporting when the last
 	// outcomes have been sent.
 	stopping, handling, reporting context.Context
 	workers, reporters            sync.WaitGroup
-	// alone is held exclusively by a suspect: a message that may have killed an earlier consumer. If it kills this one
-	// too, no other message is running, so only the suspect uses an attempt.
-	alone sync.RWMutex
 
 	mu           sync.Mutex
 	held         map[leased]*work
 	waiting      []*work
 	waitingBytes int
 	running      int
+	lastStart    time.Time // when a worker last took a message
 	// duration is a moving average of the handler's run time.
 	duration time.Duration
 	// abandoned has the leases that were partly given back because they had not arrived, with the time.
@@ -85,35 +84,43 @@ type consumer struct {
 
 // Consume runs a handler without a database, until ctx ends or the client is closed. It treats leases, key order,
 // errors, panics and shutdown as Store.Run does. Without an inbox, a message is handled at least once: after a crash
-// it may be handled again.
+// it may be handled again. So a shutdown waits even for a handler that ignores its context, unless
+// HandlerOptions.Timeout is set.
 func (c *Client) Consume(ctx context.Context, topic string, options HandlerOptions, handler func(context.Context, *Delivery) error) error {
 	options, err := options.complete(c, topic, handler)
 	if err != nil {
 		return err
 	}
-	if err := c.enter(); err != nil {
-		return err
+	handle := handler
+	if options.Timeout > 0 {
+		watchdog := newWatchdog(options)
+		handle = func(ctx context.Context, m *Delivery) error {
+			return watchdog.call(ctx, func(ctx context.Context) error { return handler(ctx, m) })
+		}
 	}
-	defer c.users.Done()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(c.stopping, cancel)()
-	return c.consume(ctx, topic, options, handler)
+	return c.runConsumers(ctx, func(ctx context.Context) error { return c.consume(ctx, topic, options, nil, handle) })
 }
 
-func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, handle func(context.Context, *Delivery) error) error {
+// join finds a consumer's topic and stores its retry policy. It waits out an outage, until ctx ends.
+func (c *Client) join(ctx context.Context, topic string, options HandlerOptions) error {
 	for {
 		_, err := c.cluster.topic(ctx, topic)
-		if ctx.Err() != nil {
-			return nil
-		}
 		if err == nil {
-			break
+			err = c.putRetryPolicy(ctx, topic, options.Group, options.Retry)
 		}
-		if !errors.Is(err, ErrUnavailable) {
+		if !errors.Is(err, ErrUnavailable) || !sleep(ctx, retryPauseMax) {
 			return err
 		}
-		sleep(ctx, retryPauseMax)
+	}
+}
+
+func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, connections *semaphore.Weighted, handle func(context.Context, *Delivery) error) error {
+	err := c.join(ctx, topic, options)
+	if ctx.Err() != nil {
+		return nil
+	}
+	if err != nil {
+		return err
 	}
 	stopping, stop := context.WithCancel(ctx)
 	defer stop()
@@ -122,7 +129,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 	defer context.AfterFunc(c.alive, stopHandling)()
 	reporting, stopReporting := context.WithCancel(c.alive)
 	k := &consumer{
-		client: c, topic: topic, options: options, handle: handle, id: rand.Uint64() | 1,
+		client: c, topic: topic, options: options, handle: handle, connections: connections, id: rand.Uint64() | 1,
 		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
 		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
 		streams: map[*subscription]struct{}{},
@@ -145,10 +152,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 	})
 
 	k.mu.Lock()
-	for _, w := range k.waiting {
-		k.settle(w, errGiveBack)
-	}
-	k.waiting = nil
+	k.giveBackWaiting()
 	k.mu.Unlock()
 	grace := time.AfterFunc(c.config.Timeout, stopHandling)
 	k.workers.Wait()
@@ -174,6 +178,7 @@ func (k *consumer) dispatch() {
 		k.waiting[0], k.waiting = nil, k.waiting[1:]
 		k.waitingBytes -= w.size
 		k.running++
+		k.lastStart = time.Now()
 		k.workers.Go(func() { k.process(w) })
 	}
 	for s := range k.streams {
@@ -183,9 +188,25 @@ func (k *consumer) dispatch() {
 	}
 }
 
+// isStalled reports whether all workers have been busy for a lease, so that other consumers should get the waiting
+// messages. The caller holds k.mu.
+func (k *consumer) isStalled() bool {
+	return k.running == k.options.Workers && time.Since(k.lastStart) > k.options.Lease
+}
+
+// giveBackWaiting gives back the messages that no worker has taken. The caller holds k.mu.
+func (k *consumer) giveBackWaiting() {
+	for _, w := range k.waiting {
+		k.settle(w, errGiveBack)
+	}
+	k.waiting = nil
+	k.waitingBytes = 0
+}
+
 // process handles a message and reports the outcome.
 func (k *consumer) process(w *work) {
-	began, err := time.Now(), errGoexit
+	began := time.Now()
+	err := errGoexit
 	unlock := func() {}
 	defer func() {
 		k.mu.Lock()
@@ -225,21 +246,24 @@ func (k *consumer) process(w *work) {
 }
 
 // takeTurn waits until a handler may run, and returns the function that ends its turn.
+// A turn also ends after a lease, since the call may never return.
 func (k *consumer) takeTurn(isSuspect bool) func() {
-	if !isSuspect {
-		k.alone.RLock()
-		return k.alone.RUnlock
-	}
-	k.alone.Lock()
-	k.client.suspects.Lock()
+	end := k.client.turns.take(k.stopping, k, isSuspect)
+	overrun := time.AfterFunc(k.options.Lease, end)
 	return func() {
-		k.client.suspects.Unlock()
-		k.alone.Unlock()
+		overrun.Stop()
+		end()
 	}
 }
 
 // attempt calls the handler once, unless the message must be given back.
 func (k *consumer) attempt(w *work) error {
+	if k.connections != nil {
+		if k.connections.Acquire(k.stopping, 1) != nil {
+			return errGiveBack
+		}
+		defer k.connections.Release(1)
+	}
 	if err := k.confirmLease(w); err != nil {
 		return err
 	}
@@ -252,7 +276,7 @@ func (k *consumer) attempt(w *work) error {
 			defer cancel()
 			defer time.AfterFunc(k.options.Lease, func() {
 				k.logRarely(slog.LevelWarn, "tallymq: a handler may be stuck", fmt.Errorf("it has run for over %v on message "+
-					"%v; a handler that uses the pool instead of its tx can wait for ever", k.options.Lease, m.ID))
+					"%v; raise Lease if this is normal, or set HandlerOptions.Timeout", k.options.Lease, m.ID))
 			}).Stop()
 			if extract := k.client.config.ExtractTrace; extract != nil {
 				ctx = extract(ctx, m.Headers)
@@ -263,6 +287,11 @@ func (k *consumer) attempt(w *work) error {
 	var waits *outage
 	switch {
 	case err == nil || errors.As(err, &waits):
+	case errors.Is(err, errPartlyApplied):
+		k.log.Error("tallymq: a message becomes a dead letter", "id", m.ID, "error", err)
+	case k.handling.Err() != nil && errors.Is(err, errAbandoned):
+		k.log.Warn("tallymq: the shutdown no longer waits for a handler", "id", m.ID, "error", err)
+		return errGiveBack
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
 	case isClusterOutage(err):

@@ -55,11 +55,11 @@ func (db *database) own(ctx context.Context, work func(context.Context, tables.C
 	defer cancel()
 	tx, err := db.beginOwn(ctx)
 	if err != nil {
-		return err
+		return db.dialect.Explain(err)
 	}
 	defer db.rollBack(ctx, tx)
 	if err := work(ctx, tables.Conn{Dialect: db.dialect, Querier: tx}); err != nil {
-		return err
+		return db.dialect.Explain(err)
 	}
 	return tx.Commit(ctx)
 }

@@ -2,6 +2,7 @@ package tallymq
 
 import (
 	"cmp"
+	"database/sql"
 	"errors"
 	"fmt"
 	"reflect"
@@ -12,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -79,8 +81,7 @@ func (m *Delivery) causeID() string { return cmp.Or(m.outboxID, m.inboxID) }
 
 // HandlerOptions configures a consumer. The zero value is valid.
 //
-// A new group starts at the oldest retained message. The `tallymq group` commands set a group's attempts, backoff,
-// filter and position.
+// A new group starts at the oldest retained message. The `tallymq group` commands set a group's filter and position.
 type HandlerOptions struct {
 	// Group is the consumer group, whose consumers share the messages. The default is Config.Service.
 	Group string
@@ -90,7 +91,8 @@ type HandlerOptions struct {
 	// name of the Go function, or of the function that contains it if it is anonymous.
 	Name string
 	// Workers is the most messages that are handled at a time: 1 (the default) to 1,024. On a topic that is ordered by
-	// key, the messages of a key are still handled one after the other.
+	// key, the messages of a key are still handled one after the other. The handlers of a store together leave one
+	// connection of its pool free, if the pool has several.
 	Workers int
 	// Lease is how long the messages of a dead process wait for another: 1 s to 12 hours, and 30 s by default. A live
 	// process renews its leases for as long as its handlers run.
@@ -98,6 +100,14 @@ type HandlerOptions struct {
 	// KeepInbox turns on the pruning of the inbox. Rows are kept for at least this long after the group has finished
 	// their messages, and at least a minute. By default they are kept for ever. Only Store.Handle uses it.
 	KeepInbox time.Duration
+	// Timeout, if set, ends the context of a call that takes longer, and fails the attempt. A call that has not returned
+	// 2 s later loses its transaction, and its worker goes on; its other effects may then overlap with the next attempt.
+	// Messages wait while five calls for each worker have not returned.
+	Timeout time.Duration
+	// Retry, if set, is stored for the group and the topic at the start, and applies to all their consumers.
+	Retry RetryPolicy
+	// Isolation is the level of the handler's transaction. The default is the connection's. Only Store.Handle uses it.
+	Isolation sql.IsolationLevel
 }
 
 // complete validates the options and fills in the defaults.
@@ -124,8 +134,12 @@ func (o HandlerOptions) complete(c *Client, topic string, handler any) (HandlerO
 		return o, errors.New("tallymq: HandlerOptions.Lease is 1 s to 12 hours")
 	case o.KeepInbox != 0 && o.KeepInbox < time.Minute:
 		return o, errors.New("tallymq: HandlerOptions.KeepInbox is at least a minute")
+	case o.Timeout != 0 && o.Timeout < time.Millisecond:
+		return o, errors.New("tallymq: HandlerOptions.Timeout is at least a millisecond")
 	}
-	return o, nil
+	var err error
+	o.Retry, err = o.Retry.complete()
+	return o, cmp.Or(err, tables.CheckIsolation(o.Isolation))
 }
 
 // handlerName returns the default name of a handler, given Go's name of its function. The package "main" is replaced

@@ -1,6 +1,7 @@
 package tallymq
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -26,8 +27,8 @@ var (
 	ErrInvalidMessage = errors.New("tallymq: invalid message")
 	// ErrTxControl means that a function tried to commit or roll back the transaction that a store gave to it.
 	ErrTxControl = tables.ErrControl
-	// ErrTxEnded means that a function returned nil although its transaction had failed or ended. If a statement
-	// committed unseen, as a stored procedure can, the work before it stays committed without its messages.
+	// ErrTxEnded means that a transaction had failed or ended before its function returned. If it was committed unseen,
+	// as by a stored procedure or an unwrapped *sql.Tx, the work until then stays committed without its messages.
 	ErrTxEnded = tables.ErrEnded
 	// ErrTxUndone means that a function rolled back a savepoint inside which it had published a message.
 	ErrTxUndone = tables.ErrUndone
@@ -78,7 +79,7 @@ func refusalError(refusal *pb.Refusal) *Error {
 	}
 }
 
-// statusError converts the error of a gRPC call. Without the service's details, the transport has failed.
+// statusError converts the error of a gRPC call. Without the broker's details, the transport has failed.
 func statusError(err error) *Error {
 	if known := (*Error)(nil); errors.As(err, &known) {
 		return known
@@ -103,8 +104,12 @@ func notSent(format string, args ...any) *Error {
 	return &Error{Name: "UNREACHABLE", Message: fmt.Sprintf(format, args...), definite: true, retryable: true}
 }
 
-// unavailable returns the error of a call that has given up without an effect.
+// unavailable returns the error of a call that has given up without an effect. A caller's own cancellation says
+// nothing about the cluster.
 func unavailable(cause error) error {
+	if errors.Is(cause, context.Canceled) {
+		return fmt.Errorf("tallymq: the call was cancelled: %w", cause)
+	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
 }
 
@@ -128,6 +133,9 @@ func (v *verdict) Error() string {
 }
 
 func (v *verdict) Unwrap() error { return v.cause }
+
+// Verdict shows the decision to package tallytest.
+func (v *verdict) Verdict() (deadLetter bool, delay time.Duration) { return v.deadLetter, v.delay }
 
 // Reject returns an error with which a handler makes its message a dead letter at once.
 func Reject(cause error) error {

@@ -11,11 +11,11 @@ import (
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
-// The limits of one frame. The service takes 16,384 records, but only 131,072 headers.
+// The limits of one frame. The broker takes 16,384 records, but only 131,072 headers.
 const (
 	frameRecordsMax = 1024
 	frameBatchesMax = 256
-	// clockMargin is added to a frame's deadline, in case the estimate of the service's time lags.
+	// clockMargin is added to a frame's deadline, in case the estimate of the broker's time lags.
 	clockMargin = 5 * time.Second
 )
 
@@ -113,6 +113,13 @@ func batchesOf(identity *pb.FrameIdentity, items []*item) ([]*pb.Batch, [][]*ite
 
 // publishFrame stores items of one shard as one frame.
 func (p *producer) publishFrame(ctx context.Context, shard uint32, items []*item) error {
+	deadline, _ := ctx.Deadline()
+	for _, it := range items {
+		it.frameDeadline = deadline
+	}
+	if items[0].request != nil {
+		return p.publishRequest(ctx, shard, items[0])
+	}
 	request := &pb.PublishRequest{Identity: p.newIdentity(ctx)}
 	request.Batches, _ = batchesOf(request.Identity, items)
 	reply, err := p.exchange(ctx, shard, &pb.ProduceRequest{Request: &pb.ProduceRequest_Publish{Publish: request}})

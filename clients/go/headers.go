@@ -109,11 +109,15 @@ func inboxID(id string, replayEpoch int64) string {
 
 // contentOffset returns what the inbox row of a derived id has in place of an offset: a negative hash of the content.
 func contentOffset(key string, body []byte) int64 {
-	var seed uint64
-	if key != "" {
-		seed = xxhash.Sum64String(key)
-	}
-	hash := xxhash.NewWithSeed(seed)
+	hash := xxhash.NewWithSeed(keyHash(key))
 	_, _ = hash.Write(body)
 	return ^int64(hash.Sum64() >> 2)
+}
+
+// keyHash returns the hash of a key, or 0 without a key.
+func keyHash(key string) uint64 {
+	if key == "" {
+		return 0
+	}
+	return xxhash.Sum64String(key)
 }

@@ -2,15 +2,13 @@ package tallymq
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/cespare/xxhash/v2"
-	"golang.org/x/sync/errgroup"
 
 	"tallymq.example/tallymq/internal/tables"
 )
@@ -39,15 +37,16 @@ var (
 // for one message, so effects outside tx and out can repeat.
 type Handler[Tx any] func(ctx context.Context, tx Tx, m *Delivery, out *Out) error
 
-// inHandler is the key that marks the context of a database's handlers.
-type inHandler struct{ db *database }
+// inHandler is the key under which a handler's context has the handler's *database.
+type inHandler struct{}
 
 // inbox runs one handler.
 type inbox[Tx any] struct {
-	store   *Store[Tx]
-	place   tables.Inbox
-	options HandlerOptions
-	handler Handler[Tx]
+	store    *Store[Tx]
+	place    tables.Inbox
+	options  HandlerOptions
+	handler  Handler[Tx]
+	watchdog *watchdog
 
 	keysLocked atomic.Int64
 	wakeClean  chan struct{}
@@ -57,94 +56,11 @@ type inbox[Tx any] struct {
 	horizonsRead time.Time
 }
 
-// Handle registers the handler of a topic, for Run to run. Like http.Handle, it panics on a mistake in the program:
-// invalid options, a second handler for a topic and group, or a call after Run.
-func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler[Tx]) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	options, err := options.complete(s.client, topic, handler)
-	if err != nil {
-		panic(err)
-	}
-	if s.hasStarted {
-		panic("tallymq: Handle was called after Run")
-	}
-	place := tables.Inbox{Group: options.Group, Topic: topic}
-	for _, other := range s.handlers {
-		if other.place == place {
-			panic(fmt.Sprintf("tallymq: the group %s has a handler for %s already, and each would get only some of "+
-				"the messages; give the new one a Group of its own", place.Group, topic))
-		}
-	}
-	s.handlers = append(s.handlers, &inbox[Tx]{
-		store: s, place: place, options: options, handler: handler, wakeClean: make(chan struct{}, 1),
-	})
-}
-
-// Run runs the handlers, answers checks and prunes the inbox, until ctx ends or the client is closed. It then gives
-// back the messages that have not begun, waits for running handlers, and returns nil. Handlers that are still running
-// after Config.Timeout have their context cancelled.
-//
-// Run waits out an outage of the cluster or the database, and messages use no attempts meanwhile. It returns an error
-// if it cannot start for another reason, such as a missing table, topic or grant.
-func (s *Store[Tx]) Run(ctx context.Context) error {
-	s.mu.Lock()
-	s.hasStarted = true
-	s.mu.Unlock()
-	if err := s.client.enter(); err != nil {
-		return err
-	}
-	defer s.client.users.Done()
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(s.client.stopping, cancel)()
-
-	for retries := 0; ; retries++ {
-		err := s.probe(ctx)
-		if err == nil {
-			break
-		}
-		if tables.IsMissingTable(err) || tables.IsForbidden(err) {
-			return err
-		}
-		if ctx.Err() == nil {
-			s.client.logRarely(slog.LevelWarn, "", "tallymq: the database is unavailable; Run waits for it", "error", err)
-		}
-		if !sleep(ctx, backoff(retries, outagePauseMax)) {
-			return nil
-		}
-	}
-	group, ctx := errgroup.WithContext(ctx)
-	for _, in := range s.handlers {
-		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, in.handle) })
-		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
-		if in.options.KeepInbox > 0 {
-			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options.KeepInbox); return nil })
-		}
-	}
-	<-ctx.Done()
-	return group.Wait()
-}
-
-// probe tests that the tables which the handlers need can be read.
-func (s *Store[Tx]) probe(ctx context.Context) error {
-	if err := s.db.open(ctx); err != nil || len(s.handlers) == 0 {
-		return err
-	}
-	needed := "tallymq_inbox, tallymq_turn"
-	for _, in := range s.handlers {
-		if in.options.KeepInbox > 0 {
-			needed = "tallymq_inbox, tallymq_turn, tallymq_pruned, tallymq_pruner"
-		}
-	}
-	return explain(s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Probe(ctx, needed) }))
-}
-
 // handle applies a message unless the inbox has it. After a deadlock or a serialization failure it tries again.
 func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
-	ctx = context.WithValue(ctx, inHandler{in.store.db}, true)
+	ctx = context.WithValue(ctx, inHandler{}, in.store.db)
 	for retries := 0; ; retries++ {
-		err := in.try(ctx, m)
+		err := in.try(ctx, m, in.options.Isolation)
 		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
 			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
 			in.fenceIfFailed(ctx, m, err)
@@ -170,7 +86,7 @@ func (in *inbox[Tx]) fenceIfFailed(ctx context.Context, m *Delivery, failure err
 
 // lockKey records a message's fencing token, and reports whether a later delivery of its key has been handled.
 func (in *inbox[Tx]) lockKey(ctx context.Context, conn tables.Conn, m *Delivery) (isStale bool, err error) {
-	name := tables.KeyLockName(xxhash.Sum64String(m.Key))
+	name := tables.KeyLockName(keyHash(m.Key))
 	return conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), in.store.client.cluster.nowMs())
 }
 
@@ -180,9 +96,9 @@ func isVerdict(err error) bool {
 }
 
 // try runs one transaction. It returns an *outage for a failure that is not the message's fault.
-func (in *inbox[Tx]) try(ctx context.Context, m *Delivery) error {
+func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.IsolationLevel) error {
 	began := time.Now()
-	t, err := in.store.begin(ctx)
+	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation})
 	if err != nil {
 		return &outage{cause: err}
 	}
@@ -207,33 +123,52 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery) error {
 	if err != nil {
 		return err
 	}
-	err = t.call(out, func(tx Tx, out *Out) error {
-		return recovered(func() error { return in.handler(ctx, tx, own, out) })
+	err = in.watchdog.call(ctx, func(ctx context.Context) error {
+		return t.call(out, func(tx Tx, out *Out) error { return in.handler(ctx, tx, own, out) })
 	})
 	if err == nil {
-		if err = t.commit(ctx, out); errors.Is(err, ErrUnavailable) {
+		switch err = t.commit(ctx, out); {
+		case err == nil:
+			return nil
+		case errors.Is(err, ErrUnavailable):
 			return &outage{cause: err}
-		} else if errors.Is(err, ErrOutcomeUnknown) {
+		case errors.Is(err, ErrOutcomeUnknown):
 			return &outage{cause: err, lostConnection: true}
 		}
 	}
-	if err != nil && t.rollBack(ctx) && !isVerdict(err) {
-		return &outage{cause: err, lostConnection: true}
-	}
-	if err != nil && in.hasRow(ctx, m) {
-		// The next attempt would find the inbox row, and acknowledge a message whose work is incomplete.
-		return Reject(fmt.Errorf("%w: %w", errPartlyApplied, err))
+	err = in.fail(ctx, t, m, err)
+	// SET TRANSACTION cannot change the level after the inbox's statements, but may repeat the level of BEGIN.
+	wanted, isRefused := t.guard.RefusedIsolation(err)
+	if isRefused && isolation == in.options.Isolation && wanted != isolation && !errors.Is(err, errPartlyApplied) {
+		return in.try(ctx, m, wanted)
 	}
 	return err
 }
 
-// hasRow reports whether a message's inbox row is known to have been committed.
-func (in *inbox[Tx]) hasRow(ctx context.Context, m *Delivery) (found bool) {
-	_ = in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
-		_, found, err = conn.Lookup(ctx, in.place, m.inboxID)
+// fail rolls back the transaction of a handler that has failed, and returns the outcome of its message.
+func (in *inbox[Tx]) fail(ctx context.Context, t *transaction[Tx], m *Delivery, failure error) error {
+	if ctx.Err() != nil {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+		defer cancel()
+	}
+	if errors.Is(failure, errAbandoned) {
+		t.inner.Revoke()
+	}
+	isLost := t.rollBack(ctx)
+	var hasRow bool
+	lookupErr := t.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		_, hasRow, err = conn.Lookup(ctx, in.place, m.inboxID)
 		return err
 	})
-	return found
+	switch {
+	case hasRow || lookupErr != nil && errors.Is(failure, tables.ErrEndedByCall):
+		// The next attempt would find the inbox row, and acknowledge a message whose work is incomplete.
+		return Reject(fmt.Errorf("%w: %w", errPartlyApplied, failure))
+	case isLost && !isVerdict(failure) && !t.guard.ExplainsLoss(failure):
+		return &outage{cause: failure, lostConnection: true}
+	}
+	return failure
 }
 
 // rowsOf returns a message's inbox rows. An outbox or a handler that has lost its progress sends a message again under

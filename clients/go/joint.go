@@ -23,6 +23,9 @@ func (p *producer) prepareAll(ctx context.Context, messages []outgoing) (*Half, 
 	}
 	var size int64
 	for _, message := range messages {
+		if err := p.holds.wait(ctx, message); err != nil {
+			return nil, nil, err
+		}
 		size += int64(len(message.record) + itemOverhead)
 	}
 	if limit := p.client.config.BufferBytes; size > limit {
@@ -33,11 +36,40 @@ func (p *producer) prepareAll(ctx context.Context, messages []outgoing) (*Half, 
 	if err := p.reserve(ctx, size, deadline); err != nil {
 		return nil, nil, err
 	}
-	defer p.buffer.Release(size)
-	ctx, cancel := context.WithDeadline(ctx, deadline)
+	type result struct {
+		half *Half
+		ids  []ID
+		err  error
+	}
+	results := make(chan result)
+	p.busy.Add(1)
+	go func() {
+		defer p.busy.Add(-1)
+		defer p.buffer.Release(size)
+		half, ids, err := p.retryJoint(ctx, messages, deadline)
+		select {
+		case results <- result{half, ids, err}:
+		case <-ctx.Done():
+			if err == nil {
+				p.decideSoon(half, false, nil)
+			}
+		}
+	}()
+	select {
+	case r := <-results:
+		return r.half, r.ids, r.err
+	case <-ctx.Done():
+		return nil, nil, unknownOutcome(ctx.Err())
+	}
+}
+
+// retryJoint repeats prepareJoint while the routes are stale. It completes an attempt even if ctx ends, because a
+// rollback needs the coordinator's handle. Without a rollback, the half messages would block their keys until a check.
+func (p *producer) retryJoint(ctx context.Context, messages []outgoing, deadline time.Time) (*Half, []ID, error) {
+	sending, cancel := context.WithDeadline(p.client.alive, deadline)
 	defer cancel()
 	for retries := 0; ; retries++ {
-		half, ids, err := p.prepareJoint(ctx, messages)
+		half, ids, err := p.prepareJoint(sending, messages)
 		if err == nil {
 			return half, ids, nil
 		}

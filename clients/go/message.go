@@ -2,8 +2,7 @@ package tallymq
 
 import (
 	"context"
-	"encoding/binary"
-	"encoding/hex"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -18,7 +17,7 @@ import (
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
-// The limits of the service. The client checks them, so that one caller's message cannot fail a shared frame.
+// The limits of the broker. The client checks them, so that one caller's message cannot fail a shared frame.
 const (
 	batchBytesMax  = 4_128_768
 	recordBytesMax = batchBytesMax - 8
@@ -33,24 +32,7 @@ const (
 	stampBytes = 18
 )
 
-// ID identifies a message, and the transaction of a half message.
-type ID [16]byte
-
-func newID(instance uint64, sequence, position uint32) (id ID) {
-	binary.BigEndian.PutUint64(id[:], instance)
-	binary.BigEndian.PutUint32(id[8:], sequence)
-	binary.BigEndian.PutUint32(id[12:], position)
-	return id
-}
-
-// String returns the 32 hexadecimal digits that the `tallymq` command takes.
-func (id ID) String() string { return hex.EncodeToString(id[:]) }
-
-// MarshalText returns the same digits, for JSON and logs.
-func (id ID) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, id[:]), nil }
-
-func (id ID) instance() uint64 { return binary.BigEndian.Uint64(id[:]) }
-func (id ID) sequence() uint32 { return binary.BigEndian.Uint32(id[8:]) }
+const contentTypeHeader = "content-type"
 
 // Message is what a producer sends. The library copies it, so the caller may reuse Body and Headers afterwards.
 type Message struct {
@@ -73,11 +55,21 @@ type Message struct {
 	DeliverAt time.Time
 }
 
+// JSON returns a message whose body is a value in JSON, with the content type by which Python decodes it.
+func JSON(topic, key string, value any) (Message, error) {
+	body, err := json.Marshal(value)
+	if err != nil {
+		return Message{}, fmt.Errorf("%w for the topic %q: %w", ErrInvalidMessage, topic, err)
+	}
+	return Message{Topic: topic, Key: key, Body: body, Headers: map[string]string{contentTypeHeader: "application/json"}}, nil
+}
+
 // outgoing is an encoded message.
 type outgoing struct {
 	topic, key     string
 	record         []byte
 	deliveryTimeMs int64
+	request        *requestKey // nil without a request id
 }
 
 // newRecord validates a message. The record still refers to the caller's body, unless that was compressed.

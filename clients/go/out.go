@@ -3,9 +3,13 @@ package tallymq
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
 	"strconv"
 	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
 
 	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
@@ -19,6 +23,8 @@ var (
 )
 
 // Out collects the messages of one database transaction. They are delivered all or not at all.
+//
+// The zero value validates and collects messages, and never sends them. It is for unit tests; see package tallytest.
 type Out struct {
 	ctx    context.Context
 	client *Client
@@ -39,6 +45,10 @@ type Out struct {
 func (o *Out) Publish(message Message) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	if o.client == nil {
+		o.client = &Client{log: slog.Default(), cluster: &cluster{started: time.UnixMilli(0)}}
+		o.savepoints = &tables.Savepoints{}
+	}
 	if o.isClosed {
 		o.client.log.Error(errOutClosed.Error(), "topic", message.Topic)
 		return errOutClosed
@@ -58,6 +68,40 @@ func (o *Out) Publish(message Message) error {
 	o.messages = append(o.messages, encode(&message, record))
 	o.savepoints.NoteMessage()
 	return nil
+}
+
+// PublishJSON publishes the message that JSON returns. As with Publish, an error also fails the transaction.
+func (o *Out) PublishJSON(topic, key string, value any) error {
+	message, err := JSON(topic, key, value)
+	if err == nil {
+		return o.Publish(message)
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.err = err
+	return err
+}
+
+// Messages returns copies of the messages so far, and the error of any message that was refused.
+func (o *Out) Messages() ([]Message, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	var messages []Message
+	for _, encoded := range o.messages {
+		var record pb.Record
+		if err := proto.Unmarshal(encoded.record, &record); err != nil {
+			return nil, err
+		}
+		message, err := o.client.messageOf(encoded.topic, &record)
+		if err != nil {
+			return nil, err
+		}
+		if encoded.deliveryTimeMs != 0 {
+			message.DeliverAt = time.UnixMilli(encoded.deliveryTimeMs)
+		}
+		messages = append(messages, message)
+	}
+	return messages, o.err
 }
 
 // identify gives a handler's message an id that stays the same if the handler runs again, so that the next inbox

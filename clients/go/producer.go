@@ -47,9 +47,10 @@ type item struct {
 	deadline          time.Time
 
 	// The frame's sender sets these. A decision has its id and handle from the start.
-	id      ID
-	handle  handle
-	refusal error
+	id            ID
+	handle        handle
+	refusal       error
+	frameDeadline time.Time // only of a publish
 
 	// Once the item is finished, err is its result and done is closed. Without a waiting caller, then is called.
 	err  error
@@ -76,10 +77,6 @@ type lane struct {
 	senders int
 	// isCutting is set while a sender is about to take the pending items.
 	isCutting bool
-	// abandoned counts the messages in flight whose callers have given up. A caller otherwise waits for each message
-	// before it sends the next, which keeps their order through any retry. While there are such messages, no further
-	// frame is sent, so that the caller's next message cannot overtake one.
-	abandoned int
 }
 
 // producer sends messages and decisions.
@@ -90,7 +87,8 @@ type producer struct {
 	frames   atomic.Uint64
 	turn     atomic.Uint32 // spreads messages without a key over the queues
 	buffer   *semaphore.Weighted
-	busy     atomic.Int64 // the senders of all lanes
+	busy     atomic.Int64 // the senders of all lanes, and the joint prepares
+	holds    keyHolds
 
 	lanesMu sync.RWMutex
 	lanes   map[laneKey]*lane
@@ -113,6 +111,9 @@ func newProducer(client *Client) *producer {
 
 // send stores one message in a shared frame, and waits for the result.
 func (p *producer) send(ctx context.Context, kind kind, message outgoing) (*item, error) {
+	if err := p.holds.wait(ctx, message); err != nil {
+		return nil, err
+	}
 	deadline := time.Now().Add(p.client.config.Timeout)
 	for retries := 0; ; retries++ {
 		it := &item{outgoing: message, deadline: deadline, done: make(chan struct{})}
@@ -124,9 +125,15 @@ func (p *producer) send(ctx context.Context, kind kind, message outgoing) (*item
 			return nil, err
 		}
 		l := p.lane(laneKey{it.topic, shard, kind})
+		if it.request != nil {
+			l = &lane{laneKey: l.laneKey} // A request id needs a frame of its own.
+		}
 		p.add(l, it)
 		if err = p.await(ctx, l, it); err == nil {
 			return it, nil
+		}
+		if kind == publishing && it.key != "" && errors.Is(err, ErrOutcomeUnknown) {
+			p.holds.hold(p.client.alive, it)
 		}
 		if again, err := p.pauseIfStale(ctx, err, retries, deadline); !again {
 			return nil, err
@@ -152,11 +159,13 @@ func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
 	}
 	it.queueCount = uint32(len(route.QueueShards))
 	switch {
-	case it.key != "":
-		it.queue = queueOfKey(it.key, it.queueCount)
-	case route.OrderedByKey:
+	case it.key == "" && route.OrderedByKey:
 		p.cluster.topics.Delete(it.topic) // The topic may be recreated without key order.
 		return 0, fmt.Errorf("%w: the topic %q is ordered by key, so each message needs a key", ErrInvalidMessage, it.topic)
+	case it.request != nil:
+		it.queue = queueOfRequest(it.outgoing, route)
+	case it.key != "":
+		it.queue = queueOfKey(it.key, it.queueCount)
 	default:
 		// Runs of messages go to one queue, because a frame with few batches is cheaper.
 		it.queue = (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
@@ -208,7 +217,7 @@ func (p *producer) add(l *lane, it *item) {
 // startSender starts a frame if one is due. The caller holds l.mu.
 func (p *producer) startSender(l *lane) {
 	isDue := len(l.pending) > 0 && l.senders == 0 || len(l.pending) >= fullFrame && l.senders < laneWindow
-	if isDue && !l.isCutting && l.abandoned == 0 {
+	if isDue && !l.isCutting {
 		l.senders++
 		l.isCutting = true
 		p.busy.Add(1)
@@ -235,7 +244,6 @@ func (p *producer) await(ctx context.Context, l *lane, it *item) error {
 		return unavailable(ctx.Err())
 	}
 	it.isAbandoned = true
-	l.abandoned++
 	return unknownOutcome(ctx.Err())
 }
 
@@ -264,9 +272,6 @@ func (p *producer) sendFrame(l *lane) {
 	for _, it := range items {
 		it.isFinished, it.err = true, cmp.Or(err, it.refusal)
 		reserved += it.cost()
-		if it.isAbandoned {
-			l.abandoned--
-		}
 	}
 	l.senders--
 	p.startSender(l)
@@ -291,9 +296,6 @@ func (p *producer) cut(l *lane) []*item {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.isCutting = false
-	if l.abandoned > 0 {
-		return nil
-	}
 	count := fitting(l.pending, sharedFrameBytes)
 	items := make([]*item, 0, count)
 	for _, it := range l.pending[:count] {

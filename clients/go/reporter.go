@@ -120,7 +120,7 @@ func (r *reporter) report() {
 	}
 }
 
-// renew extends the leases that are a third over.
+// renew extends the leases that are a third over, and gives back the messages that wait in a stalled consumer.
 func (r *reporter) renew() {
 	k := r.consumer
 	lease := k.options.Lease
@@ -136,7 +136,13 @@ func (r *reporter) renew() {
 		k.mu.Unlock()
 		if err := r.extend(k.reporting, due, false); err != nil && k.reporting.Err() == nil {
 			k.logRarely(slog.LevelWarn, "tallymq: leases were not renewed", err)
+			continue
 		}
+		k.mu.Lock()
+		if k.isStalled() {
+			k.giveBackWaiting()
+		}
+		k.mu.Unlock()
 	}
 }
 

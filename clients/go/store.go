@@ -3,15 +3,18 @@ package tallymq
 import (
 	"cmp"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"tallymq.example/tallymq/internal/tables"
 )
 
-// Store joins a client to the service's database. Tx is the type of the transactions that it hands out.
+// Store joins a client to the application's database. Tx is the type of the transactions that it hands out.
 //
 // From its first Transact or Run until the client is closed, a store answers the cluster's checks and cleans up its
 // tables, on connections of the same pool.
@@ -23,6 +26,8 @@ type Store[Tx any] struct {
 	mu         sync.Mutex
 	handlers   []*inbox[Tx]
 	hasStarted bool
+	// connections keeps the handlers from taking the pool's last connection, which one of them may be waiting for.
+	connections *semaphore.Weighted
 }
 
 // NewStore is for the packages tallypgx and tallysql. Applications call their New instead.
@@ -67,15 +72,23 @@ func (s *Store[Tx]) Migrate(ctx context.Context) error {
 // The transaction has the default isolation level of the pool's connections. It fails with ErrTxUndone if work rolls
 // back a savepoint inside which it has published, so publish after the savepoint is released.
 func (s *Store[Tx]) Transact(ctx context.Context, work func(tx Tx, out *Out) error) error {
-	if ctx.Value(inHandler{s.db}) != nil {
+	return s.TransactWith(ctx, sql.TxOptions{}, work)
+}
+
+// TransactWith is like Transact, with options for this transaction. A read-only transaction cannot publish.
+func (s *Store[Tx]) TransactWith(ctx context.Context, options sql.TxOptions, work func(tx Tx, out *Out) error) error {
+	if err := tables.CheckIsolation(options.Isolation); err != nil {
+		return err
+	}
+	if ctx.Value(inHandler{}) == s.db {
 		return errors.New("tallymq: Transact was called in a handler, where it would commit apart from the inbox row " +
 			"and could take effect twice; use the handler's tx and out")
 	}
-	if err := s.client.enter(); err != nil {
+	if err := s.client.enter(s.client.accepting, &s.client.transactions); err != nil {
 		return err
 	}
-	defer s.client.users.Done()
-	t, err := s.begin(ctx)
+	defer s.client.transactions.Done()
+	t, err := s.begin(ctx, options)
 	if err != nil {
 		return err
 	}
@@ -125,7 +138,7 @@ func (s *Store[Tx]) Enqueue(ctx context.Context, tx Tx, messages ...Message) err
 // transaction is a database transaction of the application.
 type transaction[Tx any] struct {
 	db    *database
-	inner tables.Transaction
+	inner tables.SharedTransaction
 	conn  tables.Conn
 	tx    Tx
 	guard tables.Guard
@@ -133,14 +146,14 @@ type transaction[Tx any] struct {
 	half *Half
 }
 
-func (s *Store[Tx]) begin(ctx context.Context) (*transaction[Tx], error) {
+func (s *Store[Tx]) begin(ctx context.Context, options sql.TxOptions) (*transaction[Tx], error) {
 	// The limit turns a pool that is exhausted for good, as by nested transactions, into an error.
 	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
 	defer cancel()
 	err := s.db.open(ctx)
 	t := &transaction[Tx]{db: s.db, guard: tables.Guard{Dialect: s.db.dialect}}
 	if err == nil {
-		t.inner, t.tx, err = s.driver.Begin(ctx, &t.guard)
+		t.inner, t.tx, err = s.driver.Begin(ctx, options, &t.guard)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("tallymq: no transaction could be begun: %w", err)
@@ -153,8 +166,8 @@ func (s *Store[Tx]) begin(ctx context.Context) (*transaction[Tx], error) {
 func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
 	defer out.close()
 	out.savepoints = &t.guard.Savepoints
-	err := work(t.tx, out)
-	for _, ignored := range []error{t.guard.Err(), out.close()} {
+	err := markStack(func() error { return work(t.tx, out) })
+	for _, ignored := range []error{t.inner.Reclaim(), t.guard.Err(), out.close()} {
 		if ignored != nil && !errors.Is(err, ignored) {
 			err = errors.Join(err, ignored)
 		}
@@ -166,7 +179,7 @@ func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
 // reliable, and a check resolves a crash at any step.
 func (t *transaction[Tx]) commit(ctx context.Context, out *Out) error {
 	client := t.db.client
-	key, err := t.conn.Confirm(ctx, len(out.messages) > 0)
+	key, err := t.guard.Confirm(ctx, t.conn, len(out.messages) > 0)
 	if err == nil && len(out.messages) > 0 {
 		err = t.prepare(ctx, key, out)
 	}

@@ -191,7 +191,9 @@ func (e *staleError) Unwrap() error { return e.cause }
 // sending the same frame again is futile.
 func (p *producer) dropStaleRoutes(frame *pb.ProduceRequest, problem *Error, retries int) (isStale bool) {
 	batches := frame.GetPublish().GetBatches()
-	if batches == nil {
+	if once := frame.GetPublish().GetIdempotent(); once != nil {
+		batches = []*pb.Batch{once.Batch}
+	} else if batches == nil {
 		batches = frame.GetPrepare().GetBatches()
 	}
 	switch problem.Name {

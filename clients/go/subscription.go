@@ -41,7 +41,7 @@ func (k *consumer) window() int {
 // owesCredit reports whether a stream should get more credit now. The caller holds k.mu.
 func (k *consumer) owesCredit(s *subscription) bool {
 	half := k.window() / 2
-	hasRoom := len(k.waiting) <= half && k.waitingBytes < prefetchBytes
+	hasRoom := len(k.waiting) <= half && k.waitingBytes < prefetchBytes && !k.isStalled()
 	return hasRoom && (s.records <= half || s.bytes <= prefetchBytes/2)
 }
 

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
@@ -110,6 +109,7 @@ func TestClientVectors(t *testing.T) {
 			DerivedHeader                       string `json:"derived_header"`
 			ContentOffset                       int64  `json:"content_offset,string"`
 			KeyLock                             string `json:"key_lock"`
+			Fingerprint                         string `json:"request_fingerprint"`
 			PruningNotice                       string `json:"pruning_notice"`
 		}
 	}
@@ -142,9 +142,8 @@ func TestClientVectors(t *testing.T) {
 		equal(t, copied, "")
 		equal(t, contentOffset(v.Key, record.Body), v.ContentOffset)
 		equal(t, tables.Inbox{Group: v.Group, Topic: v.Topic}.NoticeID(), v.PruningNotice)
-		if v.Key != "" {
-			equal(t, tables.KeyLockName(xxhash.Sum64String(v.Key)), v.KeyLock)
-		}
+		equal(t, tables.KeyLockName(keyHash(v.Key)), v.KeyLock)
+		equal(t, hex.EncodeToString(fingerprint(Message{Topic: v.Topic, Key: v.Key, Tag: v.Tag, Body: record.Body})), v.Fingerprint)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"os/signal"
 	"strconv"
 	"syscall"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -54,6 +55,9 @@ func run(ctx context.Context, args []string) error {
 	if err := store.Migrate(ctx); err != nil {
 		return err
 	}
+	if err := client.DeclareTopic(ctx, "transfers", tallymq.TopicOptions{OrderedByKey: true}); err != nil {
+		return err
+	}
 
 	switch {
 	case len(args) == 4 && args[0] == "send":
@@ -63,7 +67,7 @@ func run(ctx context.Context, args []string) error {
 		}
 		return send(ctx, store, args[1], transfer{To: args[2], Amount: amount})
 	case len(args) == 1 && args[0] == "receive":
-		store.Handle("transfers", tallymq.HandlerOptions{Workers: 4}, credit)
+		store.Handle("transfers", tallymq.HandlerOptions{Workers: 4, Timeout: time.Minute}, credit)
 		return store.Run(ctx)
 	}
 	return errors.New("usage: bank send FROM TO AMOUNT | receive")
@@ -71,16 +75,11 @@ func run(ctx context.Context, args []string) error {
 
 // send debits an account and sends the transfer. Both happen, or neither.
 func send(ctx context.Context, store *tallypgx.Store, from string, t transfer) error {
-	body, err := json.Marshal(t)
-	if err != nil {
-		return err
-	}
 	return store.Transact(ctx, func(tx pgx.Tx, out *tallymq.Out) error {
 		if err := addToBalance(ctx, tx, from, -t.Amount); err != nil {
 			return err
 		}
-		headers := map[string]string{"content-type": "application/json"}
-		return out.Publish(tallymq.Message{Topic: "transfers", Key: t.To, Body: body, Headers: headers})
+		return out.PublishJSON("transfers", t.To, t)
 	})
 }
 

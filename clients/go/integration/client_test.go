@@ -23,12 +23,14 @@ import (
 
 func ignore(context.Context, *tallymq.Delivery) error { return nil }
 
-func (w *world) cli(args ...string) {
+func (w *world) cli(args ...string) string {
 	w.Helper()
 	command := exec.Command(env(w.T, "TEST_CLI"), append(args, "--server", w.nodes[0])...)
-	if output, err := command.CombinedOutput(); err != nil {
+	output, err := command.CombinedOutput()
+	if err != nil {
 		w.Fatalf("%v: %v\n%s", args, err, output)
 	}
+	return string(output)
 }
 
 func (w *world) consume(client *tallymq.Client, options tallymq.HandlerOptions, handler func(context.Context, *tallymq.Delivery) error) func() {

@@ -22,7 +22,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	_ "github.com/jackc/pgx/v5/stdlib"
+	_ "github.com/lib/pq"
 	_ "github.com/mattn/go-sqlite3"
+	_ "github.com/uptrace/bun/driver/pgdriver"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
@@ -52,10 +54,19 @@ func must(t *testing.T, err error) {
 	}
 }
 
+func errorOf[T any](_ T, err error) error { return err }
+
 func wantError(t *testing.T, err, want error) {
 	t.Helper()
 	if !errors.Is(err, want) {
 		t.Fatalf("got the error %v, want %v", err, want)
+	}
+}
+
+func wantText(t *testing.T, got any, want string) {
+	t.Helper()
+	if !strings.Contains(fmt.Sprint(got), want) {
+		t.Fatalf("got %v, want it to contain %q", got, want)
 	}
 }
 
@@ -145,7 +156,11 @@ func (w *world) Write(line []byte) (int, error) {
 
 func (w *world) waitForLog(text string) {
 	w.Helper()
-	eventually(w.T, "the log line "+text, func() bool { return strings.Contains(strings.Join(w.logs.all(), ""), text) })
+	eventually(w.T, "the log line "+text, func() bool { return w.countLogs(text) > 0 })
+}
+
+func (w *world) countLogs(text string) int {
+	return strings.Count(strings.Join(w.logs.all(), ""), text)
 }
 
 // client returns a client that knows one node, unless the configuration names others.
@@ -321,19 +336,23 @@ type execer func(statement string) error
 
 // store hides the transaction type of a store, so that one test serves all drivers.
 type store struct {
-	client   *tallymq.Client
-	migrate  func(context.Context) error
-	run      func(context.Context) error
-	transact func(context.Context, func(execer, *tallymq.Out) error) error
-	handle   func(tallymq.HandlerOptions, tallymq.Handler[execer])
+	client       *tallymq.Client
+	migrate      func(context.Context) error
+	run          func(context.Context) error
+	transactWith func(context.Context, sql.TxOptions, func(execer, *tallymq.Out) error) error
+	handle       func(tallymq.HandlerOptions, tallymq.Handler[execer])
+}
+
+func (s *store) transact(ctx context.Context, work func(execer, *tallymq.Out) error) error {
+	return s.transactWith(ctx, sql.TxOptions{}, work)
 }
 
 func adapt[Tx any](w *world, client *tallymq.Client, s *tallymq.Store[Tx], exec func(Tx, string) error) *store {
 	bind := func(tx Tx) execer { return func(statement string) error { return exec(tx, statement) } }
 	return &store{
 		client: client, migrate: s.Migrate, run: s.Run,
-		transact: func(ctx context.Context, work func(execer, *tallymq.Out) error) error {
-			return s.Transact(ctx, func(tx Tx, out *tallymq.Out) error { return work(bind(tx), out) })
+		transactWith: func(ctx context.Context, options sql.TxOptions, work func(execer, *tallymq.Out) error) error {
+			return s.TransactWith(ctx, options, func(tx Tx, out *tallymq.Out) error { return work(bind(tx), out) })
 		},
 		handle: func(options tallymq.HandlerOptions, handler tallymq.Handler[execer]) {
 			s.Handle(w.name, options, func(ctx context.Context, tx Tx, m *tallymq.Delivery, out *tallymq.Out) error {
@@ -357,6 +376,18 @@ var (
 	allDrivers = append([]string{"sqlite"}, servers...)
 )
 
+var sqlDrivers = map[string]struct {
+	name    string
+	dialect tallysql.Dialect
+}{
+	"sqlite":     {"sqlite3", tallysql.SQLite},
+	"mysql":      {"mysql", tallysql.MySQL},
+	"pgx":        {"pgx", tallysql.PostgreSQL},
+	"postgresql": {"pgx", tallysql.PostgreSQL},
+	"pq":         {"postgres", tallysql.PostgreSQL},
+	"pgdriver":   {"pg", tallysql.PostgreSQL},
+}
+
 func forDrivers(t *testing.T, drivers []string, test func(*database)) {
 	t.Parallel()
 	for _, driver := range drivers {
@@ -365,8 +396,7 @@ func forDrivers(t *testing.T, drivers []string, test func(*database)) {
 }
 
 func (w *world) open(driver, source string) *sql.DB {
-	name := map[string]string{"sqlite": "sqlite3", "mysql": "mysql", "pgx": "pgx", "postgresql": "pgx"}[driver]
-	db, err := sql.Open(name, source)
+	db, err := sql.Open(sqlDrivers[driver].name, source)
 	must(w.T, err)
 	w.Cleanup(func() { db.Close() })
 	return db
@@ -419,31 +449,42 @@ func (d *database) effects() []string { return d.column("SELECT name FROM effect
 func insert(name string) string { return "INSERT INTO effect VALUES ('" + name + "', 0)" }
 
 // store returns a migrated store with a client of its own, on a pool of so many connections.
-func (d *database) store(connections int, config tallymq.Config) (s *store) {
+func (d *database) store(connections int, config tallymq.Config) *store {
 	if d.driver == "pgx" {
-		pool, err := pgxpool.New(context.Background(), fmt.Sprint(d.source, "&pool_max_conns=", connections))
-		must(d.T, err)
-		d.Cleanup(pool.Close)
-		client := d.client(config)
-		inner, err := tallypgx.New(client, pool)
-		must(d.T, err)
-		s = adapt(d.world, client, inner, func(tx pgx.Tx, statement string) error {
-			_, err := tx.Exec(context.Background(), statement)
-			return err
-		})
-	} else {
-		db := d.open(d.driver, d.source)
-		db.SetMaxOpenConns(connections)
-		client := d.client(config)
-		inner, err := tallysql.New(client, db, tallysql.Dialect(d.driver))
-		must(d.T, err)
-		s = adapt(d.world, client, inner, func(tx tallysql.Tx, statement string) error {
-			_, err := tx.ExecContext(context.Background(), statement)
-			return err
+		client, s := d.pgxStore(d.pool(connections), config)
+		return adapt(d.world, client, s, func(tx pgx.Tx, statement string) error {
+			return errorOf(tx.Exec(context.Background(), statement))
 		})
 	}
-	must(d.T, s.migrate(d.ctx))
-	return s
+	db := d.open(d.driver, d.source)
+	db.SetMaxOpenConns(connections)
+	client, s := d.sqlStore(db, config)
+	return adapt(d.world, client, s, func(tx tallysql.Tx, statement string) error {
+		return errorOf(tx.ExecContext(context.Background(), statement))
+	})
+}
+
+func (d *database) pool(connections int) *pgxpool.Pool {
+	pool, err := pgxpool.New(context.Background(), fmt.Sprint(d.source, "&pool_max_conns=", connections))
+	must(d.T, err)
+	d.Cleanup(pool.Close)
+	return pool
+}
+
+func (d *database) pgxStore(pool *pgxpool.Pool, config tallymq.Config) (*tallymq.Client, *tallypgx.Store) {
+	client := d.client(config)
+	s, err := tallypgx.New(client, pool)
+	must(d.T, err)
+	must(d.T, s.Migrate(d.ctx))
+	return client, s
+}
+
+func (d *database) sqlStore(db *sql.DB, config tallymq.Config) (*tallymq.Client, *tallysql.Store) {
+	client := d.client(config)
+	s, err := tallysql.New(client, db, sqlDrivers[d.driver].dialect)
+	must(d.T, err)
+	must(d.T, s.Migrate(d.ctx))
+	return client, s
 }
 
 // send commits an effect together with a message of the same name, for the key "k".

@@ -3,8 +3,10 @@ package tallypgx
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -35,15 +37,32 @@ type driver struct {
 
 func (driver) Dialect() tables.Dialect { return tables.PostgreSQL }
 
+func (d driver) PoolSize() int { return int(d.pool.Stat().MaxConns()) }
+
 func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	const begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL lock_timeout = '1s'"
 	tx, err := d.pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: begin})
 	return transaction{tx}, err
 }
 
-func (d driver) Begin(ctx context.Context, guard *tables.Guard) (tables.Transaction, pgx.Tx, error) {
-	tx, err := d.pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: "BEGIN; " + tables.PostgreSQL.Mark()})
-	return transaction{tx}, &guarded{Tx: tx, guard: guard}, err
+func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.Guard) (tables.SharedTransaction, pgx.Tx, error) {
+	begin := "BEGIN"
+	if options.Isolation != sql.LevelDefault {
+		begin += " ISOLATION LEVEL " + options.Isolation.String()
+	}
+	if options.ReadOnly {
+		begin += " READ ONLY"
+	}
+	conn, err := d.pool.Acquire(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	tx, err := conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: begin + "; " + tables.PostgreSQL.Mark()})
+	if err != nil {
+		conn.Release()
+		return nil, nil, err
+	}
+	return &shared{transaction{tx}, conn}, &guarded{Tx: tx, guard: guard}, nil
 }
 
 func (driver) Adopt(tx pgx.Tx) (tables.Querier, error) {
@@ -89,6 +108,47 @@ func (t transaction) Rollback(ctx context.Context) error {
 	return nil
 }
 
+// shared is the library's side of a transaction of the application.
+type shared struct {
+	transaction
+	conn *pgxpool.Conn // nil once the transaction has ended
+}
+
+// Reclaim has nothing to do: the application cannot reach Commit, and a plain pgx.Tx fails with open rows too.
+func (s *shared) Reclaim() error { return nil }
+
+// Revoke takes the connection out of the pool and cuts it, since a pgx.Tx is not safe for concurrent use.
+func (s *shared) Revoke() {
+	conn := s.conn.Hijack().PgConn()
+	s.conn = nil
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = conn.CancelRequest(ctx) // A running statement would keep its locks.
+	_ = conn.Conn().Close()
+}
+
+func (s *shared) Commit(ctx context.Context) error {
+	defer s.release()
+	return s.transaction.Commit(ctx)
+}
+
+func (s *shared) Rollback(ctx context.Context) error {
+	if s.conn == nil {
+		return nil
+	}
+	defer s.release()
+	if s.tx.Conn().PgConn().IsBusy() {
+		_ = s.transaction.Rollback(ctx) // It closes a connection with open rows, which is no outage.
+		return nil
+	}
+	return s.transaction.Rollback(ctx)
+}
+
+func (s *shared) release() {
+	s.conn.Release()
+	s.conn = nil
+}
+
 // guarded is the application's side of a pgx.Tx.
 type guarded struct {
 	pgx.Tx
@@ -125,14 +185,14 @@ func (g *guarded) Rollback(ctx context.Context) error {
 }
 
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	if err := g.guard.Admit(sql); err != nil {
+	if err := g.guard.Admit(ctx, sql); err != nil {
 		return pgconn.CommandTag{}, err
 	}
 	return g.Tx.Exec(ctx, sql, args...)
 }
 
 func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
-	if err := g.guard.Admit(sql); err != nil {
+	if err := g.guard.Admit(ctx, sql); err != nil {
 		return nil, err
 	}
 	return g.Tx.Prepare(ctx, name, sql)

@@ -23,7 +23,7 @@ type driver struct {
 
 // plan says how to begin a transaction.
 type plan struct {
-	isolation sql.IsolationLevel
+	options sql.TxOptions
 	// setup runs right after BEGIN.
 	setup []string
 	// reset runs after the transaction, and restores the session settings that setup has changed.
@@ -35,11 +35,14 @@ const lockSQLite = "DELETE FROM tallymq_txn WHERE 0"
 
 func (d *driver) Dialect() tables.Dialect { return d.dialect }
 
+func (d *driver) PoolSize() int { return d.db.Stats().MaxOpenConnections }
+
 func (d *driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
+	readCommitted := sql.TxOptions{Isolation: sql.LevelReadCommitted}
 	t, err := d.begin(ctx, map[tables.Dialect]plan{
-		tables.PostgreSQL: {sql.LevelReadCommitted, []string{"SET TRANSACTION READ WRITE", "SET LOCAL lock_timeout = '1s'"}, ""},
+		tables.PostgreSQL: {readCommitted, []string{"SET TRANSACTION READ WRITE", "SET LOCAL lock_timeout = '1s'"}, ""},
 		tables.MySQL: {
-			sql.LevelReadCommitted,
+			readCommitted,
 			[]string{"SET @tallymq_rows = @@innodb_lock_wait_timeout, @tallymq_tables = @@lock_wait_timeout, " +
 				"innodb_lock_wait_timeout = 1, lock_wait_timeout = 1"},
 			"SET innodb_lock_wait_timeout = @tallymq_rows, lock_wait_timeout = @tallymq_tables",
@@ -61,8 +64,8 @@ func (d *driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	return t, err
 }
 
-func (d *driver) Begin(ctx context.Context, guard *tables.Guard) (tables.Transaction, Tx, error) {
-	var p plan
+func (d *driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.Guard) (tables.SharedTransaction, Tx, error) {
+	p := plan{options: options}
 	switch d.dialect {
 	case tables.MySQL:
 		// A deadlock rolls the transaction back. If the application ignored that error, each further statement would
@@ -77,19 +80,27 @@ func (d *driver) Begin(ctx context.Context, guard *tables.Guard) (tables.Transac
 	if err != nil {
 		return nil, nil, err
 	}
-	return t, &guarded{tx: t.tx, guard: guard, isSQLite: d.dialect == tables.SQLite}, nil
+	tx := &guarded{tx: t.tx, guard: guard}
+	return shared{t, tx}, tx, nil
 }
 
 func (d *driver) Adopt(tx Tx) (tables.Querier, error) {
-	if _, isTransaction := tx.(interface{ Commit() error }); !isTransaction {
+	_, isOurs := tx.(*guarded)
+	if _, isTransaction := tx.(interface{ Commit() error }); isOurs || !isTransaction {
 		return nil, errors.New("it needs a transaction that the caller has begun, such as a *sql.Tx")
 	}
 	return querier{tx}, nil
 }
 
 func (d *driver) begin(ctx context.Context, p plan) (*transaction, error) {
-	for {
+	// As DB.BeginTx does, pass over stale connections. Each failure removes one from the pool.
+	staleMax := d.db.Stats().OpenConnections + 1
+	for stale := 0; ; {
 		t, err := d.tryBegin(ctx, p)
+		if errors.Is(err, sqldriver.ErrBadConn) && stale < staleMax {
+			stale++
+			continue
+		}
 		if !tables.IsBusy(err) {
 			return t, err
 		}
@@ -102,15 +113,12 @@ func (d *driver) begin(ctx context.Context, p plan) (*transaction, error) {
 }
 
 func (d *driver) tryBegin(ctx context.Context, p plan) (*transaction, error) {
-	conn, err := d.db.Conn(ctx)
-	if err != nil {
-		return nil, err
-	}
 	// database/sql would roll back when the context of BeginTx ends, so the caller's context applies only to BEGIN.
 	lifetime, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, cancel)()
-	t := &transaction{conn: conn, reset: p.reset, cancel: cancel, isSQLite: d.dialect == tables.SQLite}
+	t := &transaction{reset: p.reset, cancel: cancel, isSQLite: d.dialect == tables.SQLite}
 	if t.isSQLite {
+		// A transaction waits without a connection, which the current writer may need for a read.
 		select {
 		case d.writer <- struct{}{}:
 			t.writer = d.writer
@@ -119,7 +127,12 @@ func (d *driver) tryBegin(ctx context.Context, p plan) (*transaction, error) {
 			return nil, ctx.Err()
 		}
 	}
-	if t.tx, err = conn.BeginTx(lifetime, &sql.TxOptions{Isolation: p.isolation}); err != nil {
+	var err error
+	if t.conn, err = d.db.Conn(ctx); err != nil {
+		t.release(true)
+		return nil, err
+	}
+	if t.tx, err = t.conn.BeginTx(lifetime, &p.options); err != nil {
 		t.release(tables.IsBusy(err))
 		return nil, err
 	}
@@ -186,12 +199,35 @@ func (t *transaction) release(isClean bool) {
 	if !isClean {
 		_ = t.conn.Raw(func(any) error { return sqldriver.ErrBadConn })
 	}
-	_ = t.conn.Close()
+	if t.conn != nil {
+		_ = t.conn.Close()
+	}
 	t.cancel()
 	if t.writer != nil {
 		<-t.writer
 	}
 }
+
+// shared is the library's side of a transaction of the application.
+type shared struct {
+	*transaction
+	application *guarded
+}
+
+func (s shared) Reclaim() error {
+	// Tx.Commit would close open rows too, but the client's statements come first.
+	if closeRows := s.application.closeRows.Load(); closeRows != nil {
+		(*closeRows)()
+	}
+	// Without a round trip, Tx.Stmt refuses an ended transaction first, and otherwise the foreign statement.
+	if s.application.isUnwrapped.Load() && errors.Is(s.tx.Stmt(&sql.Stmt{}).Close(), sql.ErrTxDone) {
+		return tables.ErrEndedByCall
+	}
+	return nil
+}
+
+// Revoke has nothing to do, because a *sql.Tx is safe for concurrent use.
+func (s shared) Revoke() {}
 
 type querier struct {
 	tx Tx

@@ -1,7 +1,7 @@
 // Package tallysql connects a TallyMQ client to PostgreSQL, MySQL, MariaDB or SQLite through database/sql.
 //
-// It imports no driver. It is tested with github.com/jackc/pgx/v5/stdlib, github.com/go-sql-driver/mysql and
-// github.com/mattn/go-sqlite3.
+// It imports no driver. It is tested with github.com/jackc/pgx/v5/stdlib, github.com/lib/pq, bun's pgdriver,
+// github.com/go-sql-driver/mysql and github.com/mattn/go-sqlite3.
 package tallysql
 
 import (
@@ -9,6 +9,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"tallymq.example/tallymq"
 	"tallymq.example/tallymq/internal/tables"
@@ -24,8 +25,9 @@ const (
 	SQLite     = Dialect(tables.SQLite)
 )
 
-// Tx is a transaction without Commit and Rollback. It has the methods that code from sqlc needs, and *sql.Tx
-// implements it. The Tx that a store hands out also refuses SQL that would end it, and the transaction then fails.
+// Tx is a transaction without Commit and Rollback, and *sql.Tx implements it. GORM, bun and code from sqlc take it as
+// it is; for sqlx, see Unwrap. The Tx that a store hands out refuses SQL that would end it, and the transaction then
+// fails.
 type Tx interface {
 	ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error)
 	QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error)
@@ -48,24 +50,50 @@ func New(client *tallymq.Client, db *sql.DB, dialect Dialect) (*Store, error) {
 	return tallymq.NewStore[Tx](client, &driver{db: db, dialect: tables.Dialect(dialect), writer: make(chan struct{}, 1)})
 }
 
+// Unwrap returns the *sql.Tx behind a store's Tx, for code that takes no interface. A *sql.Tx, as from a unit test, is
+// returned as it is. Unwrap panics for any other Tx.
+//
+// The store does not see calls on the result, so close their rows, and run savepoint statements on tx. If a call ends
+// the transaction, no message is sent and the function fails with tallymq.ErrTxEnded. Work that the call has committed
+// stays, and a handler's message then becomes a dead letter.
+func Unwrap(tx Tx) *sql.Tx {
+	if g, isOurs := tx.(*guarded); isOurs {
+		g.isUnwrapped.Store(true)
+		return g.tx
+	}
+	return tx.(*sql.Tx)
+}
+
 // guarded is the application's side of a transaction.
 type guarded struct {
-	tx       *sql.Tx
-	guard    *tables.Guard
-	isSQLite bool
+	tx    *sql.Tx
+	guard *tables.Guard
+	// closeRows closes the latest result. A connection to a server cannot have an earlier result open.
+	closeRows   atomic.Pointer[func()]
+	isUnwrapped atomic.Bool
+}
+
+// GORM recognizes a transaction by the next three methods, and would otherwise run some statements on the pool.
+
+func (g *guarded) Commit() error   { return g.guard.Refuse() }
+func (g *guarded) Rollback() error { return g.guard.Refuse() }
+
+func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
+	g.keepOpen()
+	return g.tx.StmtContext(ctx, stmt)
 }
 
 // keepOpen runs before each statement. After some errors SQLite rolls the transaction back, and would then commit
 // each further statement by itself. BEGIN fails within a transaction. Otherwise it begins one that lacks the mark, and
 // so will be rolled back. It costs no round trip.
 func (g *guarded) keepOpen() {
-	if g.isSQLite {
+	if g.guard.Dialect == tables.SQLite {
 		_, _ = g.tx.Exec("BEGIN")
 	}
 }
 
 func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	if err := g.guard.Admit(query); err != nil {
+	if err := g.guard.Admit(ctx, query); err != nil {
 		return nil, err
 	}
 	g.keepOpen()
@@ -73,7 +101,7 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 }
 
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
-	if err := g.guard.Admit(query); err != nil {
+	if err := g.guard.Admit(ctx, query); err != nil {
 		return nil, err
 	}
 	g.keepOpen()
@@ -81,14 +109,24 @@ func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, 
 }
 
 func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	if err := g.guard.Admit(query); err != nil {
+	if err := g.guard.Admit(ctx, query); err != nil {
 		return nil, err
 	}
 	g.keepOpen()
-	return g.tx.QueryContext(ctx, query, args...)
+	rows, err := g.tx.QueryContext(ctx, query, args...)
+	if err == nil {
+		g.noteRows(func() { _ = rows.Close() })
+	}
+	return rows, err
 }
 
 func (g *guarded) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	g.keepOpen()
-	return g.tx.QueryRowContext(g.guard.Context(ctx, query), query, args...)
+	row := g.tx.QueryRowContext(g.guard.Context(ctx, query), query, args...)
+	if row.Err() == nil {
+		g.noteRows(func() { _ = row.Scan() }) // Only Scan closes a Row.
+	}
+	return row
 }
+
+func (g *guarded) noteRows(closeRows func()) { g.closeRows.Store(&closeRows) }

@@ -29,7 +29,7 @@ def test_staticcheck_finds_nothing():
 
 
 def test_the_unit_tests_and_the_shared_vectors_pass():
-    assert "ok" in go(GO_LIBRARY, "test", "-race", "-count=1", ".")
+    assert "ok" in go(GO_LIBRARY, "test", "-race", "-count=1", ".", "./internal/...", "./tallytest")
 
 
 def test_the_generated_files_are_fresh(tmp_path):
@@ -40,8 +40,8 @@ def test_the_generated_files_are_fresh(tmp_path):
     assert stale == [], "run: make stubs"
 
 
-def test_users_depend_on_no_driver_of_the_tests():
-    assert not re.search("sqlite|mysql", (GO_LIBRARY / "go.mod").read_text("utf-8"))
+def test_users_depend_on_no_driver_or_orm_of_the_tests():
+    assert not re.search("sqlite|mysql|lib/pq|gorm|sqlx|uptrace", (GO_LIBRARY / "go.mod").read_text("utf-8"))
     assert "pgx" not in go(GO_LIBRARY, "list", "-deps", ".", "./tallysql")
 
 
@@ -76,7 +76,6 @@ def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
         go(folder, "mod", *words, **variables)
     go(folder, "build", "-o", "bank", **variables)
 
-    cluster.create_topic("transfers", order="key")
     settings = {"TALLYMQ_SERVER": cluster.nodes[0].client_address, "DATABASE_URL": postgres.url}
     with postgres.connect() as db:
         db.execute("DROP TABLE IF EXISTS account; " + (EXAMPLES / "accounts.sql").read_text("utf-8"))

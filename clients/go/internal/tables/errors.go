@@ -2,6 +2,7 @@ package tables
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -15,6 +16,10 @@ func code(err error) string {
 	var state interface{ SQLState() string }
 	if errors.As(err, &state) {
 		return state.SQLState()
+	}
+	var fields interface{ Field(byte) string } // bun's pgdriver
+	if errors.As(err, &fields) {
+		return fields.Field('C')
 	}
 	if err != nil {
 		if found := mysqlNumber.FindStringSubmatch(err.Error()); found != nil {
@@ -50,6 +55,37 @@ func IsMissingTable(err error) bool {
 // IsForbidden reports whether a statement failed for lack of a right.
 func IsForbidden(err error) bool {
 	return hasCode(err, "42501", "1142", "1143")
+}
+
+// RefusedSetting names the setting for which the database has refused a connection, or returns "".
+func RefusedSetting(err error) string {
+	switch {
+	case hasCode(err, "28000", "28P01", "1045", "1130", "1698"):
+		return "user or password"
+	case hasCode(err, "3D000", "1044", "1046", "1049") || hasText(err, "unable to open database file"):
+		return "database name"
+	}
+	return ""
+}
+
+// ErrDialect means that the database is of another kind than the application has stated.
+var ErrDialect = errors.New("tallymq: the dialect is wrong")
+
+// Explain adds ErrDialect to the error of one of the client's statements, if another kind of database has returned it.
+func (d Dialect) Explain(err error) error {
+	found := d
+	switch {
+	case len(code(err)) == 5:
+		found = PostgreSQL
+	case len(code(err)) == 4:
+		found = MySQL
+	case hasText(err, `": syntax error`):
+		found = SQLite
+	}
+	if found == d {
+		return err
+	}
+	return fmt.Errorf("%w: the store was made for %s, but the database is %s: %w", ErrDialect, d, found, err)
 }
 
 // RulesOutCommit reports whether COMMIT certainly had no effect when it returned this error.

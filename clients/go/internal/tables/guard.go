@@ -1,12 +1,15 @@
 package tables
 
 import (
+	"cmp"
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
-	"sync/atomic"
+	"sync"
 )
 
 // ErrControl means that the application tried to end a transaction that the library owns.
@@ -14,59 +17,133 @@ var ErrControl = errors.New("tallymq: the function must not commit or roll back 
 	"committed; return nil to commit, or an error to roll back")
 
 // ErrEnded means that a transaction was no longer usable when the application's function returned.
-var ErrEnded = errors.New("tallymq: the function returned nil, but its transaction had failed or ended, so its " +
+var ErrEnded = errors.New("tallymq: the transaction had failed or ended before its function returned, so its " +
 	"messages were not sent; return each SQL error, and run no statement that commits implicitly")
 
-const space = `(?:\s|--[^\n]*\n|#[^\n]*\n|/\*.*?\*/)`
+// ErrEndedByCall is the ErrEnded of a transaction whose own Commit or Rollback method was called.
+var ErrEndedByCall = fmt.Errorf("%w; do not call Commit or Rollback on the unwrapped transaction", ErrEnded)
 
+var errImplicitCommit = fmt.Errorf("%w; on MySQL, statements such as CREATE, TRUNCATE and LOCK commit", ErrControl)
+
+// These match the first tokens of a statement, in upper case and each followed by a space.
 var (
-	firstControl = regexp.MustCompile(`(?is)^(?:` + space + `|;)*(?:COMMIT|END|ABORT|ROLLBACK|BEGIN|` +
-		`(?:START|PREPARE)` + space + `+TRANSACTION)\b`)
-	harmless = regexp.MustCompile(`(?is)^(?:` + space + `|;)*(?:ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO|` +
-		`BEGIN\s+NOT\s+ATOMIC)\b`)
-	// At the very end of the text, these words cannot be part of a string.
-	lastControl = regexp.MustCompile(`(?i);\s*(?:COMMIT|ROLLBACK)[\s;]*$`)
-	// MySQL commits before each of these statements, unless it concerns a temporary table or a prepared statement.
-	implicitCommit = regexp.MustCompile(`(?is)^(?:` + space + `|;)*(?:CREATE|DROP|ALTER|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|` +
-		`CHECK|OPTIMIZE|REPAIR|FLUSH|ANALYZE\s+TABLE|SET\s+(?:SESSION\s+|@@(?:SESSION\.)?)?autocommit\s*=\s*(?:1|ON|TRUE))\b`)
-	temporary = regexp.MustCompile(`(?is)^(?:` + space + `|;)*(?:CREATE(?:\s+OR\s+REPLACE)?|DROP)\s+(?:TEMPORARY|PREPARE)\b`)
-
-	errImplicitCommit = fmt.Errorf("%w; on MySQL, statements such as CREATE, TRUNCATE and LOCK commit", ErrControl)
+	savepointControl = regexp.MustCompile(`^(SAVEPOINT|RELEASE|ROLLBACK( WORK| TRANSACTION)? TO) `)
+	ending           = regexp.MustCompile(`^(COMMIT|ROLLBACK|ABORT|PREPARE TRANSACTION) `)
+	// After a semicolon, these words may belong to the body of a trigger or routine.
+	bracket = regexp.MustCompile(`^(BEGIN|END|START TRANSACTION) `)
+	// MySQL commits before each of these statements.
+	implicitCommit = regexp.MustCompile(`^(CREATE|DROP|ALTER|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|CHECK|OPTIMIZE|REPAIR|` +
+		`FLUSH|ANALYZE TABLE|SET (SESSION |@ @ (SESSION \. )?)?AUTOCOMMIT = (1|ON|TRUE)) `)
+	harmless      = regexp.MustCompile(`^(BEGIN NOT ATOMIC|(CREATE( OR REPLACE)?|DROP) (TEMPORARY|PREPARE)) `)
+	setsIsolation = regexp.MustCompile(`^SET (LOCAL |SESSION )?TRANSACTION(_| .*)ISOLATION `)
 )
 
-// Guard refuses the application's attempts to end a transaction. After one attempt the transaction cannot commit,
-// because the application may have ignored the error. Whatever the guard does not recognize, Conn.Confirm detects.
+var isolationLevels = []sql.IsolationLevel{
+	sql.LevelReadUncommitted, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable,
+}
+
+// CheckIsolation returns an error unless a level is the default or one of standard SQL.
+func CheckIsolation(level sql.IsolationLevel) error {
+	if level != sql.LevelDefault && !slices.Contains(isolationLevels, level) {
+		return fmt.Errorf("tallymq: the isolation level is one of %q, not %q", isolationLevels, level)
+	}
+	return nil
+}
+
+// Guard watches the application's statements, and refuses attempts to end the transaction. After one attempt the
+// transaction cannot commit, because the application may have ignored the error. Whatever the guard does not see or
+// recognize, Confirm detects.
 type Guard struct {
 	Dialect    Dialect
 	Savepoints Savepoints
 
-	refused atomic.Pointer[error]
+	mu      sync.Mutex
+	refusal error
+	// statement is the context of the latest statement, or of the first that has timed out.
+	statement context.Context
+	// isolation is the level that a statement has asked for.
+	isolation sql.IsolationLevel
+	// isReset is set after RESET ALL, which removes PostgreSQL's mark.
+	isReset bool
 }
 
 // Refuse records an attempt to end the transaction, and returns the error for it.
 func (g *Guard) Refuse() error {
-	g.refused.Store(&ErrControl)
-	return ErrControl
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.refusal = ErrControl
+	return g.refusal
 }
 
-// Admit returns an error for a statement that would end the transaction.
-func (g *Guard) Admit(sql string) error {
-	if firstControl.MatchString(sql) && !harmless.MatchString(sql) ||
-		strings.Contains(sql, ";") && lastControl.MatchString(sql) {
-		return g.Refuse()
+// Admit returns an error for SQL that would end the transaction.
+func (g *Guard) Admit(ctx context.Context, script string) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !g.hasTimedOut() {
+		g.statement = ctx
 	}
-	if g.Dialect == MySQL && implicitCommit.MatchString(sql) && !temporary.MatchString(sql) {
-		g.refused.Store(&errImplicitCommit)
-		return errImplicitCommit
+	heads := g.Dialect.heads(script)
+	for i, head := range heads {
+		words := strings.ToUpper(strings.Join(head, " ")) + " "
+		// MySQL's compound statements have branches that may never run.
+		isCertain := g.Dialect != MySQL || i == 0 || i == len(heads)-1
+		switch {
+		case harmless.MatchString(words):
+		case savepointControl.MatchString(words):
+			g.Savepoints.noteStatement(strings.ToUpper(head[0]), g.Dialect.name(head[len(head)-1]))
+		case isCertain && ending.MatchString(words), i == 0 && bracket.MatchString(words):
+			g.refusal = ErrControl
+			return g.refusal
+		case isCertain && g.Dialect == MySQL && implicitCommit.MatchString(words):
+			g.refusal = errImplicitCommit
+			return g.refusal
+		case g.Dialect == PostgreSQL:
+			g.noteSetting(words)
+		}
 	}
-	g.Savepoints.noteSQL(sql)
 	return nil
+}
+
+func (g *Guard) noteSetting(words string) {
+	g.isReset = g.isReset || words == "RESET ALL "
+	if setsIsolation.MatchString(words) {
+		for _, level := range isolationLevels {
+			if strings.Contains(words, strings.ToUpper(level.String())) {
+				g.isolation = level
+			}
+		}
+	}
+}
+
+func (g *Guard) hasTimedOut() bool {
+	return g.statement != nil && g.statement.Err() == context.DeadlineExceeded
+}
+
+// ExplainsLoss reports whether a function that has failed has itself made the rollback fail. Above all, drivers close
+// the connection of a statement whose context ends. The function may have kept only the text of that error, or nothing.
+func (g *Guard) ExplainsLoss(failure error) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, cause := range []error{context.DeadlineExceeded, context.Canceled, ErrEnded} {
+		if errors.Is(failure, cause) || hasText(failure, cause.Error()) {
+			return true
+		}
+	}
+	return g.hasTimedOut() || hasCode(failure, "57014", "25P03", "25P04")
+}
+
+// RefusedIsolation returns the isolation level that a function has asked for, if it has failed for asking too late.
+func (g *Guard) RefusedIsolation(failure error) (sql.IsolationLevel, bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	isTooLate := hasCode(failure, "25001", "25P02") || hasText(failure, "SET TRANSACTION ISOLATION LEVEL")
+	return g.isolation, isTooLate && g.isolation != sql.LevelDefault
 }
 
 // Context is like Admit, for calls whose result only the driver can build. For a refused statement it returns a
 // cancelled context, with which the driver sends nothing.
-func (g *Guard) Context(ctx context.Context, sql string) context.Context {
-	if err := g.Admit(sql); err != nil {
+func (g *Guard) Context(ctx context.Context, script string) context.Context {
+	if err := g.Admit(ctx, script); err != nil {
 		cancelled, cancel := context.WithCancelCause(ctx)
 		cancel(err)
 		return cancelled
@@ -76,10 +153,9 @@ func (g *Guard) Context(ctx context.Context, sql string) context.Context {
 
 // Err returns ErrControl if anything was refused, and ErrUndone if a rollback has passed a message.
 func (g *Guard) Err() error {
-	if err := g.refused.Load(); err != nil {
-		return *err
-	}
-	return g.Savepoints.Err()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return cmp.Or(g.refusal, g.Savepoints.Err())
 }
 
 // Mark returns the statement with which a driver marks a transaction of the application, right after BEGIN. On
@@ -93,7 +169,21 @@ func (d Dialect) Mark() string {
 
 // Confirm fails unless the transaction still has its mark, so that COMMIT will keep all of its work. It returns the
 // Key of the transaction's database, or "" on SQLite or unless wantsKey is set.
-func (c Conn) Confirm(ctx context.Context, wantsKey bool) (string, error) {
+func (g *Guard) Confirm(ctx context.Context, c Conn, wantsKey bool) (string, error) {
+	g.mu.Lock()
+	isReset := g.isReset
+	g.mu.Unlock()
+	if isReset {
+		_ = c.run(ctx, c.Dialect.Mark()) // It has no effect in a transaction that has failed or ended.
+	}
+	key, err := c.readMark(ctx, wantsKey)
+	if err != nil && !errors.Is(err, ErrEnded) && ctx.Err() == nil {
+		err = fmt.Errorf("tallymq: nothing was committed, because the connection is broken or has rows that were not closed: %w", err)
+	}
+	return key, err
+}
+
+func (c Conn) readMark(ctx context.Context, wantsKey bool) (string, error) {
 	if c.Dialect == PostgreSQL {
 		key := "''"
 		if wantsKey {

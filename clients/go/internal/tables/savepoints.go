@@ -2,18 +2,13 @@ package tables
 
 import (
 	"errors"
-	"regexp"
 	"slices"
-	"strings"
 	"sync"
 )
 
 // ErrUndone means that a rollback to a savepoint has undone the work that a message was published with.
 var ErrUndone = errors.New("tallymq: a savepoint was rolled back after a message had been published inside it, so " +
 	"nothing was committed; publish after the savepoint is released")
-
-var savepointStatement = regexp.MustCompile(`(?is)^` + space + `*(SAVEPOINT|RELEASE|ROLLBACK(?:\s+WORK|\s+TRANSACTION)?\s+TO)\b` +
-	`(?:` + space + `+SAVEPOINT\b)?` + space + "*[\"'`]?([^\\s;\"'`]+)")
 
 // Savepoints detects a rollback to a savepoint that is older than a message. Such a transaction must fail. Withdrawing
 // the message instead would lose it in silence if a statement was misread.
@@ -59,31 +54,26 @@ func (s *Savepoints) Err() error {
 	return s.err
 }
 
-// noteSQL follows the savepoint statements of the application. A savepoint that it has not seen counts as the oldest.
-func (s *Savepoints) noteSQL(sql string) {
+// noteStatement follows a SAVEPOINT, RELEASE or ROLLBACK TO. A savepoint that it has not seen counts as the oldest.
+func (s *Savepoints) noteStatement(verb, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for more := true; more; _, sql, more = strings.Cut(sql, ";") {
-		match := savepointStatement.FindStringSubmatch(sql)
-		if match == nil {
-			continue
-		}
-		verb, name := strings.ToUpper(match[1]), strings.ToLower(match[2])
-		if verb == "SAVEPOINT" {
-			s.open = append(s.open, savepoint{name, s.messages})
-			continue
-		}
-		messages := 0
-		for i, candidate := range slices.Backward(s.open) {
-			if candidate.name == name {
-				if messages, s.open = candidate.messages, s.open[:i+1]; verb == "RELEASE" {
-					s.open = s.open[:i]
-				}
-				break
+	if verb == "SAVEPOINT" {
+		s.open = append(s.open, savepoint{name, s.messages})
+		return
+	}
+	messages := 0
+	for i, candidate := range slices.Backward(s.open) {
+		if candidate.name == name {
+			messages = candidate.messages
+			s.open = s.open[:i]
+			if verb == "ROLLBACK" {
+				s.open = append(s.open, candidate)
 			}
+			break
 		}
-		if verb != "RELEASE" && s.messages > messages {
-			s.err = ErrUndone
-		}
+	}
+	if verb == "ROLLBACK" && s.messages > messages {
+		s.err = ErrUndone
 	}
 }

@@ -6,6 +6,7 @@ package tables
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"strconv"
@@ -41,15 +42,27 @@ type Transaction interface {
 	Rollback(ctx context.Context) error
 }
 
+// SharedTransaction is a transaction that a function of the application uses too.
+type SharedTransaction interface {
+	Transaction
+	// Reclaim readies the transaction for the client's statements, after the function has returned. It returns
+	// ErrEndedByCall if the function has ended the transaction through the driver.
+	Reclaim() error
+	// Revoke makes Rollback safe although the function is still running.
+	Revoke()
+}
+
 // Driver adapts a pool whose transactions have the type Tx.
 type Driver[Tx any] interface {
 	Dialect() Dialect
+	// PoolSize returns the most connections that the pool opens, or 0 if it has no limit.
+	PoolSize() int
 	// BeginOwn begins one of the client's own transactions: writable, at READ COMMITTED, and with a lock timeout of
 	// one second. It fails on a replica.
 	BeginOwn(ctx context.Context) (Transaction, error)
 	// Begin begins a transaction of the application. The returned Tx passes each statement to the guard first. The
-	// transaction has a mark that is lost when it ends; see Conn.Confirm.
-	Begin(ctx context.Context, guard *Guard) (Transaction, Tx, error)
+	// transaction has a mark that is lost when it ends; see Guard.Confirm.
+	Begin(ctx context.Context, options sql.TxOptions, guard *Guard) (SharedTransaction, Tx, error)
 	// Adopt adapts a transaction that the application has begun by itself.
 	Adopt(tx Tx) (Querier, error)
 }

@@ -1,0 +1,56 @@
+package tallymq
+
+import (
+	"bytes"
+	"database/sql/driver"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+)
+
+// ID identifies a message, and the transaction of a half message.
+type ID [16]byte
+
+func newID(instance uint64, sequence, position uint32) (id ID) {
+	binary.BigEndian.PutUint64(id[:], instance)
+	binary.BigEndian.PutUint32(id[8:], sequence)
+	binary.BigEndian.PutUint32(id[12:], position)
+	return id
+}
+
+// String returns the 32 hexadecimal digits that the `tallymq` command takes.
+func (id ID) String() string { return hex.EncodeToString(id[:]) }
+
+// MarshalText returns the same digits, for JSON and logs.
+func (id ID) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, id[:]), nil }
+
+// UnmarshalText reads those digits. It ignores the hyphens that a UUID column adds.
+func (id *ID) UnmarshalText(text []byte) error {
+	raw, err := hex.AppendDecode(nil, bytes.ReplaceAll(text, []byte("-"), nil))
+	if err != nil || len(raw) != len(id) {
+		return fmt.Errorf("tallymq: an id has 32 hexadecimal digits, unlike %.40q", text)
+	}
+	*id = ID(raw)
+	return nil
+}
+
+// Value passes the id to SQL as its digits, for a text or UUID column.
+func (id ID) Value() (driver.Value, error) { return id.String(), nil }
+
+// Scan reads an id from SQL: its digits, or its 16 bytes.
+func (id *ID) Scan(value any) error {
+	switch value := value.(type) {
+	case string:
+		return id.UnmarshalText([]byte(value))
+	case []byte:
+		if len(value) != len(id) {
+			return id.UnmarshalText(value)
+		}
+		*id = ID(value)
+		return nil
+	}
+	return fmt.Errorf("tallymq: an id cannot be read from a %T", value)
+}
+
+func (id ID) instance() uint64 { return binary.BigEndian.Uint64(id[:]) }
+func (id ID) sequence() uint32 { return binary.BigEndian.Uint32(id[8:]) }

@@ -1,0 +1,40 @@
+package tables
+
+import (
+	"errors"
+	"testing"
+)
+
+func TestGuardReadsEachDialect(t *testing.T) {
+	for _, test := range []struct {
+		dialect Dialect
+		sql     string
+		want    error
+	}{
+		{PostgreSQL, "/* a /* b */ c */ commit", ErrControl},
+		{PostgreSQL, `SELECT '\'; COMMIT; SELECT 1`, ErrControl},
+		{PostgreSQL, "SELECT $1, a$b$ # 2; ROLLBACK -- done", ErrControl},
+		{PostgreSQL, `SELECT E'\'; COMMIT; ', $a$ $$; COMMIT; $a$`, nil},
+		{PostgreSQL, "ROLLBACK /* back */ TO older", ErrUndone},
+		{PostgreSQL, `SAVEPOINT "Older"; ROLLBACK TO older`, ErrUndone},
+		{PostgreSQL, `SAVEPOINT "older"; ROLLBACK TO OLDER; ROLLBACK TO older`, nil},
+		{PostgreSQL, "SAVEPOINT older; RELEASE older; ROLLBACK TO older", ErrUndone},
+		{PostgreSQL, "SELECT '; SAVEPOINT older'; ROLLBACK TO older", ErrUndone},
+		{MySQL, "SELECT 1--1; COMMIT", ErrControl},
+		{MySQL, "# note\nSET @@session.autocommit=1", ErrControl},
+		{MySQL, "BEGIN NOT ATOMIC IF 0 THEN DO 1; ROLLBACK; END IF; END", nil},
+		{SQLite, "/* a /* b */ END", ErrControl},
+		{SQLite, "SELECT 1 AS [; COMMIT ]", nil},
+	} {
+		guard := Guard{Dialect: test.dialect}
+		_ = guard.Admit(t.Context(), "SAVEPOINT older")
+		guard.Savepoints.NoteMessage()
+		_ = guard.Admit(t.Context(), test.sql)
+		if err := guard.Err(); !errors.Is(err, test.want) {
+			t.Errorf("%s, %q: got %v, want %v", test.dialect, test.sql, err, test.want)
+		}
+		for end := range len(test.sql) {
+			test.dialect.heads(test.sql[:end]) // Unfinished literals and comments must not make it panic.
+		}
+	}
+}

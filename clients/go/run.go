@@ -1,0 +1,116 @@
+package tallymq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
+
+	"tallymq.example/tallymq/internal/tables"
+)
+
+// stopGrace is how long Run waits for rollbacks and the last outcomes, after the handlers' time is up.
+const stopGrace = 15 * time.Second
+
+// Handle registers the handler of a topic, for Run to run. Like http.Handle, it panics on a mistake in the program:
+// invalid options, a second handler for a topic and group, or a call after Run.
+func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler[Tx]) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	options, err := options.complete(s.client, topic, handler)
+	if err != nil {
+		panic(err)
+	}
+	if s.hasStarted {
+		panic("tallymq: Handle was called after Run")
+	}
+	place := tables.Inbox{Group: options.Group, Topic: topic}
+	for _, other := range s.handlers {
+		if other.place == place {
+			panic(fmt.Sprintf("tallymq: the group %s has a handler for %s already, and each would get only some of "+
+				"the messages; give the new one a Group of its own", place.Group, topic))
+		}
+	}
+	s.handlers = append(s.handlers, &inbox[Tx]{
+		store: s, place: place, options: options, handler: handler, watchdog: newWatchdog(options),
+		wakeClean: make(chan struct{}, 1),
+	})
+}
+
+// Run runs the handlers, answers checks and prunes the inbox, until ctx ends or the client is closed. It then gives
+// back the messages that have not begun, waits for running handlers, and returns nil. Handlers that are still running
+// after Config.Timeout have their context cancelled and cannot commit, and Run returns at most 15 s later.
+//
+// Run waits out an outage of the cluster or the database, and messages use no attempts meanwhile. It returns an error
+// if it cannot start for another reason, such as a wrong dialect, or a missing table, topic or grant. A user or a
+// database may yet be created, so Run logs that error and waits, and returns the error if it is stopped first.
+func (s *Store[Tx]) Run(ctx context.Context) error {
+	s.mu.Lock()
+	if size := s.driver.PoolSize(); size > 0 && !s.hasStarted {
+		s.connections = semaphore.NewWeighted(int64(max(size-1, 1)))
+	}
+	s.hasStarted = true
+	s.mu.Unlock()
+	err := s.client.runConsumers(ctx, func(ctx context.Context) error {
+		return callOrAbandon(ctx, s.client.config.Timeout+stopGrace, func() error { return s.run(ctx) })
+	})
+	if errors.Is(err, errAbandoned) {
+		s.client.log.Warn("tallymq: the shutdown no longer waits for the database; unfinished messages will be delivered again")
+		return nil
+	}
+	return err
+}
+
+func (s *Store[Tx]) run(ctx context.Context) error {
+	if err := s.awaitDatabase(ctx); err != nil || ctx.Err() != nil {
+		return err
+	}
+	group, ctx := errgroup.WithContext(ctx)
+	for _, in := range s.handlers {
+		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.connections, in.handle) })
+		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
+		if in.options.KeepInbox > 0 {
+			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options.KeepInbox); return nil })
+		}
+	}
+	<-ctx.Done()
+	return group.Wait()
+}
+
+// awaitDatabase waits until the tables can be read or ctx ends. It returns no error for an outage.
+func (s *Store[Tx]) awaitDatabase(ctx context.Context) error {
+	var refusal error
+	for retries := 0; ctx.Err() == nil; retries++ {
+		err := s.probe(ctx)
+		switch setting := tables.RefusedSetting(err); {
+		case err == nil || errors.Is(err, tables.ErrDialect) || tables.IsMissingTable(err) || tables.IsForbidden(err):
+			return err
+		case setting != "":
+			problem := "tallymq: the connection's " + setting + " is wrong or does not exist yet"
+			s.client.logRarely(slog.LevelError, "", problem+"; Run waits", "error", err)
+			refusal = fmt.Errorf("%s, so Run never started: %w", problem, err)
+		case ctx.Err() == nil:
+			s.client.logRarely(slog.LevelWarn, "", "tallymq: the database is unavailable; Run waits for it", "error", err)
+		}
+		sleep(ctx, backoff(retries, outagePauseMax))
+	}
+	return refusal
+}
+
+// probe tests that the tables which the handlers need can be read.
+func (s *Store[Tx]) probe(ctx context.Context) error {
+	if err := s.db.open(ctx); err != nil || len(s.handlers) == 0 {
+		return err
+	}
+	needed := "tallymq_inbox, tallymq_turn"
+	for _, in := range s.handlers {
+		if in.options.KeepInbox > 0 {
+			needed = "tallymq_inbox, tallymq_turn, tallymq_pruned, tallymq_pruner"
+		}
+	}
+	return explain(s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Probe(ctx, needed) }))
+}
