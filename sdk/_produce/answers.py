@@ -80,19 +80,20 @@ def _settle_prepare(frame: Frame, reply: messaging_pb2.PrepareReply) -> None:
     frame.understood = frame.cross_shard is None or reply.joint
     for items, half in zip(frame.batches, reply.batches, strict=True):
         for item in items:
+            item.handle = HalfHandle(
+                message_id(frame.instance, frame.sequence, item.position),
+                half.shard,
+                half.index,
+                half.batch,
+                item.position - half.first_position,
+                frame.instance,
+                frame.sequence,
+                half.queue,
+            )
             if not item.future.done():
-                item.future.set_result(
-                    HalfHandle(
-                        message_id(frame.instance, frame.sequence, item.position),
-                        half.shard,
-                        half.index,
-                        half.batch,
-                        item.position - half.first_position,
-                        frame.instance,
-                        frame.sequence,
-                        half.queue,
-                    )
-                )
+                item.future.set_result(item.handle)
+            elif item.on_stored is not None:
+                item.on_stored(item)
 
 
 def _settle_decide(frame: Frame, reply: messaging_pb2.DecideReply) -> None:

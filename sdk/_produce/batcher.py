@@ -93,6 +93,8 @@ class Item:
     open_ids: OpenIds | None = None
     """Where `id` is recorded as open before the frame is sent. The caller removes it."""
     handle: HalfHandle = field(init=False)
+    on_stored: Callable[[Item], None] | None = None
+    """Called if a half message is stored after its caller was cancelled."""
     commit: bool = False
     is_alone: bool = False
     """Whether the item needs a frame of its own, because a proxy has rejected a larger frame."""

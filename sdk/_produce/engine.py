@@ -154,6 +154,13 @@ class Engine:
             futures.append(item.future)
         return futures
 
+    def _abandon(self, item: Item) -> None:
+        """Roll back a cancelled caller's half message once it is stored. It would hold up its key until a check."""
+        if not hasattr(item, "handle"):
+            item.on_stored = self._abandon
+        elif not self.closed:
+            self.decide_soon([item.handle], commit=False)
+
     def _decision(self, handle: HalfHandle, commit: bool, deadline: float) -> Item:
         self._check_open()
         item = Item(self.loop.create_future(), deadline)
@@ -191,9 +198,11 @@ class Engine:
         try:
             self._place(kind, item, shards)
             return await item.future
-        except BaseException:
+        except BaseException as error:
             if open_ids is not None:
                 open_ids.discard(item.id)
+                if isinstance(error, asyncio.CancelledError):
+                    self._abandon(item)
             raise
         finally:
             # A frame that outlives this call must not keep the claim alive.

@@ -57,8 +57,13 @@ class CrossShardPreparer:
         if loop.time() < self._unsupported_until:
             return None
         while True:
+            attempt = loop.create_task(self._attempt(outgoing, deadline, self._engine.open_ids_for(claim)))
             try:
-                return await self._attempt(outgoing, deadline, self._engine.open_ids_for(claim))
+                return await asyncio.shield(attempt)
+            except asyncio.CancelledError:
+                # The attempt goes on, because only a stored coordinator can be rolled back before a check.
+                attempt.add_done_callback(self._roll_back)
+                raise
             except (UnsupportedError, TallyError) as error:
                 if isinstance(error, UnsupportedError) or error.name == Error.JOINT_UNSUPPORTED:
                     self._unsupported_until = loop.time() + UNSUPPORTED_S
@@ -69,6 +74,11 @@ class CrossShardPreparer:
                     for topic in {each.topic for each in outgoing}:
                         self._engine.routes.forget_topic(topic)
             await asyncio.sleep(jitter(RETRY_S))
+
+    def _roll_back(self, attempt: asyncio.Task[HalfHandle]) -> None:
+        if not attempt.cancelled() and attempt.exception() is None and not self._engine.closed:
+            self._engine.open_ids.discard(attempt.result().id)
+            self._engine.decide_soon([attempt.result()], commit=False)
 
     async def _attempt(self, outgoing: Sequence[Outgoing], deadline: float, open_ids: OpenIds) -> HalfHandle:
         engine = self._engine

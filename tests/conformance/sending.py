@@ -174,20 +174,20 @@ def cancel(rig: Rig, sender: Transaction) -> None:
 def a_cancelled_prepare_does_not_block_its_key(rig: Rig) -> None:
     rig.start(topic="")
     rig.transfer("warm-up")
-    for count in (1, 2):
+    for keys in ("a", "aa", "abcd"):  # One message, several on one shard, and several on both shards.
         rig.expect_agreement()
-        sender = rig.program.begin(f"cancelled-{count}")
-        for _ in range(count):
+        sender = rig.program.begin(f"cancelled-{keys}")
+        for _ in keys:
             sender.write()
         rig.broker_link.look_for(sender.label)
         rig.broker_link.hold_replies()
-        for _ in range(count):
-            sender.send("publish", topic=rig.broker.outgoing, key="k", label=sender.label)
+        for key in keys:
+            sender.send("publish", topic=rig.broker.outgoing, key=key, label=sender.label)
         sender.send("return")
         rig.wait_for("the prepare", lambda: rig.broker.transactions("in_doubt"))
         cancel(rig, sender)
         rig.broker_link.heal()
-        rig.expect_agreement(sender, rig.transfer(f"next-{count}", key="k"))
+        rig.expect_agreement(sender, rig.transfer(f"next-{keys}", key="a"))
 
 
 @scenario("abandoned-prepares")
