@@ -28,7 +28,8 @@ public final class Bank {
     static class Declined extends RuntimeException {}
 
     static class Clerk {
-        @Autowired JdbcTemplate db;
+        @Autowired
+        JdbcTemplate db;
 
         @TallyListener(topic = "${topic}", concurrency = 8)
         void credit(Transfer transfer) {
@@ -38,11 +39,14 @@ public final class Bank {
     }
 
     static class Teller {
-        @Autowired JdbcTemplate db;
+        @Autowired
+        JdbcTemplate db;
 
-        @Autowired Tally tally;
+        @Autowired
+        Tally tally;
 
-        @Value("${topic}") String topic;
+        @Value("${topic}")
+        String topic;
 
         /** Publishes before it knows whether the transfer is declined, so that some messages must be withdrawn. */
         @Transactional
@@ -72,8 +76,18 @@ public final class Bank {
     }
 
     private static ApplicationContext start(String role, String cluster, String topic, String kind, String where) {
-        String url = kind.equals("postgresql") ? "jdbc:postgresql://127.0.0.1:" + URI.create(where).getPort() + "/postgres?user=bank" : "jdbc:mariadb://127.0.0.1:" + where + "/bank?user=root";
-        var context = Services.context(Services.pool(url, 10), false, "topic=" + topic, "tallymq.nodes=" + cluster.replace("tally://", ""), "tallymq.service=" + role + "-" + kind, "tallymq.mode=${BANK_MODE:half}", "tallymq.fail-fast=false", "tallymq.listener.lease=10s");
+        String url = kind.equals("postgresql")
+                ? "jdbc:postgresql://127.0.0.1:" + URI.create(where).getPort() + "/postgres?user=bank"
+                : "jdbc:mariadb://127.0.0.1:" + where + "/bank?user=root";
+        var context = Services.context(
+                Services.pool(url, 10),
+                false,
+                "topic=" + topic,
+                "tallymq.nodes=" + cluster.replace("tally://", ""),
+                "tallymq.service=" + role + "-" + kind,
+                "tallymq.mode=${BANK_MODE:half}",
+                "tallymq.fail-fast=false",
+                "tallymq.listener.lease=10s");
         context.register(role.equals("clerk") ? Clerk.class : Teller.class);
         context.refresh();
         return context;

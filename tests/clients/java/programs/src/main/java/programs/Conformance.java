@@ -33,7 +33,9 @@ import tallymq.spring.TallyListener;
 
 /** The program of docs/conformance.md. Its argument is Spring's manager, "jdbc" or "jpa", or "plain" for the core. */
 public final class Conformance {
-    private static final Gson JSON = new GsonBuilder().setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES).create();
+    private static final Gson JSON = new GsonBuilder()
+            .setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES)
+            .create();
 
     private final Map<String, Script> open = new ConcurrentHashMap<>();
     private final AtomicInteger handlers = new AtomicInteger();
@@ -45,11 +47,20 @@ public final class Conformance {
 
     record Address(String kind, String host, int port, String user, String name) {
         String url() {
-            return "jdbc:%s://%s:%d/%s?user=%s&sslmode=disable".formatted(kind.replace("mysql", "mariadb"), host, port, name, user);
+            return "jdbc:%s://%s:%d/%s?user=%s&sslmode=disable"
+                    .formatted(kind.replace("mysql", "mariadb"), host, port, name, user);
         }
     }
 
-    record Start(String node, Address database, String service, String topic, int workers, int poolSize, long leaseMs, long checkAfterMs) {}
+    record Start(
+            String node,
+            Address database,
+            String service,
+            String topic,
+            int workers,
+            int poolSize,
+            long leaseMs,
+            long checkAfterMs) {}
 
     record Command(String command, String id, String sql, String topic, String key, String label) {}
 
@@ -62,21 +73,30 @@ public final class Conformance {
     }
 
     static class SpringTransactor {
-        @Autowired DataSource pool;
+        @Autowired
+        DataSource pool;
 
         @Transactional(rollbackFor = Exception.class)
-        public void transact(TallyClient.Work<Exception> work) throws Exception { work.run(DataSourceUtils.getConnection(pool)); }
+        public void transact(TallyClient.Work<Exception> work) throws Exception {
+            work.run(DataSourceUtils.getConnection(pool));
+        }
     }
 
     final class SpringHandler {
         @Autowired
-        void setTally(Tally bean) { tally = bean; }
+        void setTally(Tally bean) {
+            tally = bean;
+        }
 
         @TallyListener(topic = "${topic}")
-        void receive(Body body, Delivery delivery) throws Exception { handle(DataSourceUtils.getConnection(pool), body, delivery); }
+        void receive(Body body, Delivery delivery) throws Exception {
+            handle(DataSourceUtils.getConnection(pool), body, delivery);
+        }
     }
 
-    private Conformance(String kind) { this.kind = kind; }
+    private Conformance(String kind) {
+        this.kind = kind;
+    }
 
     public static void main(String[] args) {
         Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
@@ -95,7 +115,10 @@ public final class Conformance {
         switch (command.command()) {
             case "start" -> start(JSON.fromJson(line, Start.class));
             case "stop" -> new Thread(this::stop).start();
-            case "begin" -> register(command.id(), new Thread(() -> send(command.id()))).thread().start();
+            case "begin" ->
+                register(command.id(), new Thread(() -> send(command.id())))
+                        .thread()
+                        .start();
             case "cancel" -> script.ifPresent(found -> found.thread().interrupt());
             default -> script.ifPresent(found -> found.commands().add(command));
         }
@@ -108,8 +131,15 @@ public final class Conformance {
     }
 
     private AutoCloseable startSpring(Start settings) {
-        var context = Services.context(pool, kind.equals("jpa"), "topic=" + settings.topic(), "tallymq.nodes=" + settings.node(), "tallymq.service=" + settings.service(),
-                "tallymq.check-after=" + settings.checkAfterMs(), "tallymq.listener.lease=" + settings.leaseMs(), "tallymq.listener.concurrency=" + settings.workers());
+        var context = Services.context(
+                pool,
+                kind.equals("jpa"),
+                "topic=" + settings.topic(),
+                "tallymq.nodes=" + settings.node(),
+                "tallymq.service=" + settings.service(),
+                "tallymq.check-after=" + settings.checkAfterMs(),
+                "tallymq.listener.lease=" + settings.leaseMs(),
+                "tallymq.listener.concurrency=" + settings.workers());
         context.register(SpringTransactor.class);
         if (!settings.topic().isEmpty()) {
             context.registerBean(SpringHandler.class, SpringHandler::new);
@@ -121,12 +151,21 @@ public final class Conformance {
     }
 
     private AutoCloseable startCore(Start settings) {
-        var client = TallyClient.builder(settings.service(), pool).nodes(settings.node()).checkAfter(Duration.ofMillis(settings.checkAfterMs())).json(payload -> JSON.toJson(payload).getBytes(UTF_8)).build();
+        var client = TallyClient.builder(settings.service(), pool)
+                .nodes(settings.node())
+                .checkAfter(Duration.ofMillis(settings.checkAfterMs()))
+                .json(payload -> JSON.toJson(payload).getBytes(UTF_8))
+                .build();
         tally = client;
         transactor = client::transact;
         if (!settings.topic().isEmpty()) {
-            var subscription = Subscription.to(settings.topic()).concurrency(settings.workers()).lease(Duration.ofMillis(settings.leaseMs()));
-            client.listen(subscription, (connection, delivery) -> handle(connection, JSON.fromJson(new String(delivery.body(), UTF_8), Body.class), delivery));
+            var subscription = Subscription.to(settings.topic())
+                    .concurrency(settings.workers())
+                    .lease(Duration.ofMillis(settings.leaseMs()));
+            client.listen(
+                    subscription,
+                    (connection, delivery) -> handle(
+                            connection, JSON.fromJson(new String(delivery.body(), UTF_8), Body.class), delivery));
         }
         return client;
     }
@@ -171,7 +210,9 @@ public final class Conformance {
         while (true) {
             Command command = script.commands().take();
             switch (command.command()) {
-                case "return" -> { return; }
+                case "return" -> {
+                    return;
+                }
                 case "throw" -> throw lastError;
                 case "fatal" -> throw new StackOverflowError();
                 case "reject" -> throw new RejectException("rejected");
@@ -199,5 +240,7 @@ public final class Conformance {
         }
     }
 
-    private static void emit(Map<String, Object> event) { System.out.println(JSON.toJson(event)); }
+    private static void emit(Map<String, Object> event) {
+        System.out.println(JSON.toJson(event));
+    }
 }

@@ -8,10 +8,14 @@ import jakarta.persistence.Transient;
 /** An entity that can run code from its listener. */
 @Entity(name = "note")
 public class Note {
-    @Id public String label;
+    @Id
+    public String label;
 
-    @Transient public Runnable afterInsert = () -> {};
+    @Transient
+    public Runnable afterInsert = () -> {};
 
     @PostPersist
-    void inserted() { afterInsert.run(); }
+    void inserted() {
+        afterInsert.run();
+    }
 }

@@ -37,7 +37,9 @@ public final class Services {
         context.registerBean(JdbcTemplate.class, () -> new JdbcTemplate(pool));
         if (jpa) {
             context.registerBean(LocalContainerEntityManagerFactoryBean.class, () -> entities(pool));
-            context.registerBean(JpaTransactionManager.class, () -> new JpaTransactionManager(context.getBean(EntityManagerFactory.class)));
+            context.registerBean(
+                    JpaTransactionManager.class,
+                    () -> new JpaTransactionManager(context.getBean(EntityManagerFactory.class)));
         } else {
             context.registerBean(JdbcTransactionManager.class, () -> new JdbcTransactionManager(pool));
         }

@@ -49,13 +49,27 @@ final class App implements AutoCloseable {
         final BlockingQueue<Delivery> deliveries = new LinkedBlockingQueue<>();
 
         @TallyListener(topic = "${topic}", group = "collector")
-        void collect(Delivery delivery) { deliveries.add(delivery); }
+        void collect(Delivery delivery) {
+            deliveries.add(delivery);
+        }
     }
 
-    App(String... properties) { this(Services.pool(URL, 4), false, properties); }
+    App(String... properties) {
+        this(Services.pool(URL, 4), false, properties);
+    }
 
     App(DataSource pool, boolean jpa, String... properties) {
-        context = Services.context(pool, jpa, "topic=" + name, "spring.application.name=" + name, "tallymq.nodes=" + NODES, "tallymq.timeout=60s", "tallymq.create-tables=true", "tallymq.check-after=1h", "tallymq.topics[0].name=" + name, "tallymq.topics[0].order=key");
+        context = Services.context(
+                pool,
+                jpa,
+                "topic=" + name,
+                "spring.application.name=" + name,
+                "tallymq.nodes=" + NODES,
+                "tallymq.timeout=60s",
+                "tallymq.create-tables=true",
+                "tallymq.check-after=1h",
+                "tallymq.topics[0].name=" + name,
+                "tallymq.topics[0].order=key");
         TestPropertyValues.of(properties).applyTo(context);
         db = new JdbcTemplate(pool);
     }
@@ -66,15 +80,25 @@ final class App implements AutoCloseable {
         return this;
     }
 
-    Tally tally() { return context.getBean(Tally.class); }
+    Tally tally() {
+        return context.getBean(Tally.class);
+    }
 
-    TransactionTemplate transactions() { return new TransactionTemplate(context.getBean(PlatformTransactionManager.class)); }
+    TransactionTemplate transactions() {
+        return new TransactionTemplate(context.getBean(PlatformTransactionManager.class));
+    }
 
-    Message message(Object payload) { return Message.of(name, payload).withKey("k"); }
+    Message message(Object payload) {
+        return Message.of(name, payload).withKey("k");
+    }
 
-    void send(Message message) { transactions().executeWithoutResult(status -> tally().publish(message)); }
+    void send(Message message) {
+        transactions().executeWithoutResult(status -> tally().publish(message));
+    }
 
-    Delivery next() throws InterruptedException { return take(context.getBean(Collector.class).deliveries); }
+    Delivery next() throws InterruptedException {
+        return take(context.getBean(Collector.class).deliveries);
+    }
 
     /** Returns the bodies that were sent since the last call. The key's order shows that none is still to come. */
     String drain() throws InterruptedException {
@@ -92,12 +116,16 @@ final class App implements AutoCloseable {
     }
 
     @Override
-    public void close() { context.close(); }
+    public void close() {
+        context.close();
+    }
 
     static Process cli(String... words) throws IOException {
         var command = new ArrayList<>(List.of(System.getenv("TEST_CLI"), "--server", NODES));
         command.addAll(List.of(words));
-        return new ProcessBuilder(command).redirectError(ProcessBuilder.Redirect.INHERIT).start();
+        return new ProcessBuilder(command)
+                .redirectError(ProcessBuilder.Redirect.INHERIT)
+                .start();
     }
 
     static <T> T take(BlockingQueue<T> queue) throws InterruptedException {

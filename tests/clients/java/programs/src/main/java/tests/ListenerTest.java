@@ -36,14 +36,18 @@ class ListenerTest {
     }
 
     abstract static class Recording {
-        @Autowired Calls calls;
+        @Autowired
+        Calls calls;
 
-        @Autowired JdbcTemplate db;
+        @Autowired
+        JdbcTemplate db;
     }
 
     static class Typed extends Recording {
         @TallyListener(topic = "${topic}", tags = "wanted")
-        void receive(List<Line> lines) { calls.seen.add(lines); }
+        void receive(List<Line> lines) {
+            calls.seen.add(lines);
+        }
     }
 
     @Test
@@ -54,7 +58,12 @@ class ListenerTest {
             app.send(app.message("no JSON").withTag("wanted"));
             app.send(app.message(lines).withTag("wanted"));
             assertThat(next(app)).isEqualTo(lines);
-            assertThat(new String(App.cli("dead-letter", "list", app.name, app.name, "--json").getInputStream().readAllBytes(), UTF_8)).contains("cannot be read as");
+            assertThat(new String(
+                            App.cli("dead-letter", "list", app.name, app.name, "--json")
+                                    .getInputStream()
+                                    .readAllBytes(),
+                            UTF_8))
+                    .contains("cannot be read as");
         }
     }
 
@@ -78,7 +87,8 @@ class ListenerTest {
 
     @Test
     void aRetryChoosesItsDelayAndAConflictUsesNoAttempt() throws Exception {
-        try (App app = new App("tallymq.listener.min-backoff=1h", "tallymq.listener.max-backoff=1h").start(Calls.class, Failing.class)) {
+        try (App app = new App("tallymq.listener.min-backoff=1h", "tallymq.listener.max-backoff=1h")
+                .start(Calls.class, Failing.class)) {
             app.send(app.message("later"));
             app.send(app.message("conflict"));
             expect(app, "later1", "later2", "conflict1", "conflict1");
@@ -87,7 +97,8 @@ class ListenerTest {
 
     @Test
     void aStopAbortsAHangingHandlerAndKeepsItsAttempt() throws Exception {
-        try (App app = new App("tallymq.shutdown-timeout=0", "tallymq.listener.lease=1h").start(Calls.class, Failing.class)) {
+        try (App app =
+                new App("tallymq.shutdown-timeout=0", "tallymq.listener.lease=1h").start(Calls.class, Failing.class)) {
             app.send(app.message("hang"));
             expect(app, "hang1");
             app.context.stop();
@@ -129,9 +140,14 @@ class ListenerTest {
             app.context.start();
             app.send(app.message("new"));
             String offsets = "SELECT queue_offset FROM tallymq_inbox WHERE consumer_group = ?";
-            App.await("only the new row", () -> app.db.queryForList(offsets, Integer.class, app.name).equals(List.of(0)));
-            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_pruned WHERE topic = ?", app.name)).hasSize(4);
-            assertThat(app.db.queryForList("SELECT turn FROM tallymq_turn WHERE topic = ? AND token = 7", String.class, app.name)).containsExactly("queue 0");
+            App.await(
+                    "only the new row",
+                    () -> app.db.queryForList(offsets, Integer.class, app.name).equals(List.of(0)));
+            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_pruned WHERE topic = ?", app.name))
+                    .hasSize(4);
+            assertThat(app.db.queryForList(
+                            "SELECT turn FROM tallymq_turn WHERE topic = ? AND token = 7", String.class, app.name))
+                    .containsExactly("queue 0");
         }
     }
 
@@ -160,10 +176,13 @@ class ListenerTest {
     @ParameterizedTest
     @ValueSource(classes = {OwnTransaction.class, OtherThread.class, TwoPayloads.class, Rivals.class})
     void anUnsafeListenerStopsTheStart(Class<?> bean) {
-        assertThatThrownBy(() -> new App().start(Calls.class, bean)).hasStackTraceContaining("the listener tests.ListenerTest$");
+        assertThatThrownBy(() -> new App().start(Calls.class, bean))
+                .hasStackTraceContaining("the listener tests.ListenerTest$");
     }
 
-    private static Object next(App app) throws InterruptedException { return App.take(app.context.getBean(Calls.class).seen); }
+    private static Object next(App app) throws InterruptedException {
+        return App.take(app.context.getBean(Calls.class).seen);
+    }
 
     private static void expect(App app, String... calls) throws InterruptedException {
         for (String call : calls) {

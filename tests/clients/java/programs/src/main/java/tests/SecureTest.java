@@ -21,12 +21,18 @@ class SecureTest {
     @Test
     void aWrongTokenOrAuthorityStopsTheStart() {
         assertThatThrownBy(() -> start("tallymq.token=wrong")).hasStackTraceContaining("UNAUTHENTICATED");
-        assertThatThrownBy(() -> new App("tallymq.ssl.enabled=true", "tallymq.timeout=5s").start()).hasStackTraceContaining("TLS settings");
+        assertThatThrownBy(() -> new App("tallymq.ssl.enabled=true", "tallymq.timeout=5s").start())
+                .hasStackTraceContaining("TLS settings");
     }
 
     private static App start(String token) {
         String bundle = "spring.ssl.bundle.pem.broker.";
-        var app = new App(token, "tallymq.ssl.bundle=broker", bundle + "truststore.certificate=" + FILES + "/ca.pem", bundle + "keystore.certificate=" + FILES + "/operator.pem", bundle + "keystore.private-key=" + FILES + "/operator-key.pem");
+        var app = new App(
+                token,
+                "tallymq.ssl.bundle=broker",
+                bundle + "truststore.certificate=" + FILES + "/ca.pem",
+                bundle + "keystore.certificate=" + FILES + "/operator.pem",
+                bundle + "keystore.private-key=" + FILES + "/operator-key.pem");
         return app.start(SslAutoConfiguration.class, App.Collector.class);
     }
 }

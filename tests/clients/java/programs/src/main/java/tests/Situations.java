@@ -38,22 +38,32 @@ final class Situations {
 
     static class Scopes {
         @Transactional
-        public void required(Work work) throws Exception { work.run(); }
+        public void required(Work work) throws Exception {
+            work.run();
+        }
 
         @Transactional(propagation = Propagation.REQUIRES_NEW)
-        public void fresh(Work work) throws Exception { work.run(); }
+        public void fresh(Work work) throws Exception {
+            work.run();
+        }
 
         @Transactional(propagation = Propagation.NESTED)
-        public void nested(Work work) throws Exception { work.run(); }
+        public void nested(Work work) throws Exception {
+            work.run();
+        }
 
         @Transactional(propagation = Propagation.NOT_SUPPORTED)
-        public void none(Work work) throws Exception { work.run(); }
+        public void none(Work work) throws Exception {
+            work.run();
+        }
     }
 
     Situations(App app, boolean jpa, Runnable loseCommitReply) {
         this.app = app;
         this.in = app.context.getBean(Scopes.class);
-        this.entities = jpa ? SharedEntityManagerCreator.createSharedEntityManager(app.context.getBean(EntityManagerFactory.class)) : null;
+        this.entities = jpa
+                ? SharedEntityManagerCreator.createSharedEntityManager(app.context.getBean(EntityManagerFactory.class))
+                : null;
         this.loseCommitReply = loseCommitReply;
         endings();
         scopes(jpa);
@@ -67,13 +77,21 @@ final class Situations {
         }
     }
 
-    List<Situation> all() { return all; }
+    List<Situation> all() {
+        return all;
+    }
 
     private void endings() {
         add("commit", "AB", both("A"), both("B"));
         add("unchecked exception", "", both("A"), fail());
-        add("checked exception", "A", both("A"), () -> { throw new IOException(); });
-        add("rollback-only", "", both("A"), () -> TransactionAspectSupport.currentTransactionStatus().setRollbackOnly());
+        add("checked exception", "A", both("A"), () -> {
+            throw new IOException();
+        });
+        add(
+                "rollback-only",
+                "",
+                both("A"),
+                () -> TransactionAspectSupport.currentTransactionStatus().setRollbackOnly());
         add("lost reply to COMMIT", "A", both("A"), loseCommitReply::run);
         add("timeout before the commit", "A", row("A"), publish("A"), this::expire);
     }
@@ -86,7 +104,14 @@ final class Situations {
         // Hibernate refuses nested transactions.
         add("nested transaction commits", jpa ? "B" : "AB", caught(() -> in.nested(both("A"))), both("B"));
         add("JDBC savepoint", "B", () -> undone(steps(row("A"), publish("A"))), both("B"));
-        add("SQL savepoint", "B", sql("SAVEPOINT s"), row("A"), publish("A"), sql("ROLLBACK TO SAVEPOINT s"), both("B"));
+        add(
+                "SQL savepoint",
+                "B",
+                sql("SAVEPOINT s"),
+                row("A"),
+                publish("A"),
+                sql("ROLLBACK TO SAVEPOINT s"),
+                both("B"));
         add("suspended transaction", "A", both("A"), () -> in.none(refused("no open transaction")));
     }
 
@@ -109,8 +134,17 @@ final class Situations {
         add("refused prepare", "", row("A"), misdirected);
         add("caught refused prepare", "", row("A"), caught(misdirected));
         if (!jpa) {
-            add("refused prepare in a savepoint", "B", caught(() -> in.nested(steps(row("A"), misdirected))), both("B"));
-            add("refused prepare before a savepoint", "", row("A"), caught(misdirected), caught(() -> in.nested(fail())));
+            add(
+                    "refused prepare in a savepoint",
+                    "B",
+                    caught(() -> in.nested(steps(row("A"), misdirected))),
+                    both("B"));
+            add(
+                    "refused prepare before a savepoint",
+                    "",
+                    row("A"),
+                    caught(misdirected),
+                    caught(() -> in.nested(fail())));
         }
     }
 
@@ -118,9 +152,13 @@ final class Situations {
         add("first publish in an entity listener", "A", entity("A", publish("A")));
         add("second publish in an entity listener", "AB", both("A"), entity("B", publish("B")));
         add("entity listener in a publish's flush", "AB", entity("A", publish("A")), both("B"));
-        add("caught refusal in an entity listener", "", entity("A", caught(() -> app.tally().publish("missing", "k", "A"))));
+        add(
+                "caught refusal in an entity listener",
+                "",
+                entity("A", caught(() -> app.tally().publish("missing", "k", "A"))));
         add("flush fails", "", row("A"), both("A"));
-        Work isWritten = () -> assertThat(app.db.queryForList("SELECT 1 FROM note")).hasSize(1);
+        Work isWritten =
+                () -> assertThat(app.db.queryForList("SELECT 1 FROM note")).hasSize(1);
         add("a publish flushes first", "A", both("A"), isWritten);
     }
 
@@ -136,15 +174,25 @@ final class Situations {
         all.add(new Situation(name, survivors, caught(() -> in.required(steps(body)))));
     }
 
-    private Work both(String letter) { return steps(entities == null ? row(letter) : entity(letter, steps()), publish(letter)); }
+    private Work both(String letter) {
+        return steps(entities == null ? row(letter) : entity(letter, steps()), publish(letter));
+    }
 
-    private Work row(String letter) { return sql("INSERT INTO note VALUES ('" + letter + "')"); }
+    private Work row(String letter) {
+        return sql("INSERT INTO note VALUES ('" + letter + "')");
+    }
 
-    private Work sql(String text) { return () -> app.db.execute(text); }
+    private Work sql(String text) {
+        return () -> app.db.execute(text);
+    }
 
-    private Work publish(String letter) { return () -> app.tally().publish(app.message(letter)); }
+    private Work publish(String letter) {
+        return () -> app.tally().publish(app.message(letter));
+    }
 
-    private Work refused(String reason) { return () -> assertThatThrownBy(publish("X")::run).hasMessageContaining(reason); }
+    private Work refused(String reason) {
+        return () -> assertThatThrownBy(publish("X")::run).hasMessageContaining(reason);
+    }
 
     private Work entity(String letter, Work afterInsert) {
         var note = new Note();
@@ -162,14 +210,18 @@ final class Situations {
 
     /** Lets the transaction's timeout pass, after which Spring fails each statement of a JdbcTemplate. */
     private void expire() {
-        ((ConnectionHolder) TransactionSynchronizationManager.getResource(app.db.getDataSource())).setTimeoutInMillis(-1);
+        ((ConnectionHolder) TransactionSynchronizationManager.getResource(app.db.getDataSource()))
+                .setTimeoutInMillis(-1);
     }
 
     /** InnoDB rolls back the transaction that has written less. */
     private void loseDeadlock(Work lockSecondRow) throws Exception {
-        try (var rival = DriverManager.getConnection(App.URL); var statement = rival.createStatement()) {
+        try (var rival = DriverManager.getConnection(App.URL);
+                var statement = rival.createStatement()) {
             rival.setAutoCommit(false);
-            statement.execute(IntStream.range(10, 200).mapToObj("(%d, 0)"::formatted).collect(Collectors.joining(",", "INSERT INTO counter VALUES ", "")));
+            statement.execute(IntStream.range(10, 200)
+                    .mapToObj("(%d, 0)"::formatted)
+                    .collect(Collectors.joining(",", "INSERT INTO counter VALUES ", "")));
             statement.execute(LOCK + 2);
             app.db.execute(LOCK + 1);
             var blocked = CompletableFuture.runAsync(() -> App.unchecked(() -> statement.execute(LOCK + 1)));
@@ -187,7 +239,11 @@ final class Situations {
         };
     }
 
-    private static Work fail() { return () -> { throw new IllegalStateException("the application failed"); }; }
+    private static Work fail() {
+        return () -> {
+            throw new IllegalStateException("the application failed");
+        };
+    }
 
     private static Work caught(Work work) {
         return () -> {
@@ -202,14 +258,18 @@ final class Situations {
     private static Work before(Work work) {
         return () -> TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
-            public void beforeCommit(boolean readOnly) { App.unchecked(work); }
+            public void beforeCommit(boolean readOnly) {
+                App.unchecked(work);
+            }
         });
     }
 
     private static Work after(Work work) {
         return () -> TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
-            public void afterCommit() { App.unchecked(work); }
+            public void afterCommit() {
+                App.unchecked(work);
+            }
         });
     }
 }

@@ -19,10 +19,14 @@ class SituationsTest {
     private volatile Thread losesCommitReply;
 
     @TestFactory
-    Stream<DynamicTest> underJdbc() { return situations(false); }
+    Stream<DynamicTest> underJdbc() {
+        return situations(false);
+    }
 
     @TestFactory
-    Stream<DynamicTest> underJpa() { return situations(true); }
+    Stream<DynamicTest> underJpa() {
+        return situations(true);
+    }
 
     private Stream<DynamicTest> situations(boolean jpa) {
         HikariDataSource pool = Services.pool(App.URL, 4);
@@ -32,7 +36,10 @@ class SituationsTest {
         app.db.execute("CREATE TABLE counter (id INT PRIMARY KEY, n INT)");
         app.db.execute("INSERT INTO counter VALUES (1, 0), (2, 0)");
         var situations = new Situations(app, jpa, () -> losesCommitReply = Thread.currentThread());
-        return situations.all().stream().map(situation -> DynamicTest.dynamicTest(situation.name(), () -> judge(app, pool, situation))).onClose(app::close).onClose(pool::close);
+        return situations.all().stream()
+                .map(situation -> DynamicTest.dynamicTest(situation.name(), () -> judge(app, pool, situation)))
+                .onClose(app::close)
+                .onClose(pool::close);
     }
 
     private static void judge(App app, HikariDataSource pool, Situations.Situation situation) throws Exception {

@@ -54,16 +54,21 @@ class StarterTest {
         try (App first = new App().start()) {
             first.db.execute("DROP TABLE " + table);
         }
-        assertThatThrownBy(() -> new App("tallymq.create-tables=false", "tallymq.mode=relay").start(App.Collector.class)).hasStackTraceContaining("A table of TallyMQ is missing").hasStackTraceContaining(table);
+        assertThatThrownBy(
+                        () -> new App("tallymq.create-tables=false", "tallymq.mode=relay").start(App.Collector.class))
+                .hasStackTraceContaining("A table of TallyMQ is missing")
+                .hasStackTraceContaining(table);
         new App().start(App.Collector.class).close();
     }
 
     @Test
     void anUnsupportedDatabaseOrManagerStopsTheStart() {
-        assertThatThrownBy(() -> new App(Services.pool("jdbc:h2:mem:", 1), false).start()).hasStackTraceContaining("not H2");
+        assertThatThrownBy(() -> new App(Services.pool("jdbc:h2:mem:", 1), false).start())
+                .hasStackTraceContaining("not H2");
         var app = new App("tallymq.transaction-manager=jta");
         app.context.getBeanFactory().registerSingleton("jta", new JtaTransactionManager());
-        assertThatThrownBy(app::start).hasStackTraceContaining("does not support this " + JtaTransactionManager.class.getName());
+        assertThatThrownBy(app::start)
+                .hasStackTraceContaining("does not support this " + JtaTransactionManager.class.getName());
     }
 
     @Test
@@ -79,10 +84,14 @@ class StarterTest {
         try (var reserved = new Socket()) {
             reserved.bind(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0));
             String dead = "tallymq.nodes=127.0.0.1:" + reserved.getLocalPort();
-            assertThatThrownBy(() -> new App(dead, "tallymq.timeout=1s").start()).hasStackTraceContaining("did not answer");
+            assertThatThrownBy(() -> new App(dead, "tallymq.timeout=1s").start())
+                    .hasStackTraceContaining("did not answer");
             try (App app = new App(dead, "tallymq.timeout=1s", "tallymq.fail-fast=false").start()) {
                 App.await("bad health", () -> app.health().startsWith("DOWN"));
-                assertThatThrownBy(() -> app.send(app.message("A"))).isInstanceOfSatisfying(TallyException.class, error -> assertThat(error.isRetryable()).isTrue());
+                assertThatThrownBy(() -> app.send(app.message("A")))
+                        .isInstanceOfSatisfying(
+                                TallyException.class,
+                                error -> assertThat(error.isRetryable()).isTrue());
             }
             try (App app = new App(dead + "," + App.NODES).start(App.Collector.class)) {
                 assertThat(app.drain()).isEmpty();
@@ -99,8 +108,10 @@ class StarterTest {
         try (App started = app.start()) {
             Consumer<TransactionStatus> publish = status -> app.tally().publish(app.message("A"));
             assertThatThrownBy(() -> publish.accept(null)).hasMessageContaining("no open transaction");
-            assertThatThrownBy(() -> new TransactionTemplate(other).executeWithoutResult(publish)).hasMessageContaining("data source");
-            var readOnly = new TransactionTemplate(app.context.getBean("jdbcTransactionManager", PlatformTransactionManager.class));
+            assertThatThrownBy(() -> new TransactionTemplate(other).executeWithoutResult(publish))
+                    .hasMessageContaining("data source");
+            var readOnly = new TransactionTemplate(
+                    app.context.getBean("jdbcTransactionManager", PlatformTransactionManager.class));
             readOnly.setReadOnly(true);
             assertThatThrownBy(() -> readOnly.executeWithoutResult(publish)).hasMessageContaining("read-only");
         }
@@ -113,13 +124,20 @@ class StarterTest {
         try (App app = new App("tallymq.mode=" + mode).start(App.Collector.class)) {
             app.send(app.message("tomorrow").withDeliveryTime(Instant.now().plus(Duration.ofDays(1))));
             app.send(app.message(Map.of("to", "韩")).withTag("paid").withHeader("note", "\"ü\""));
-            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_messages WHERE topic = ?", app.name)).hasSize(mode.equals("relay") ? 2 : 0);
+            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_messages WHERE topic = ?", app.name))
+                    .hasSize(mode.equals("relay") ? 2 : 0);
             relay = mode.equals("relay") ? App.cli("relay", App.URL) : null;
             Delivery delivery = app.next();
             assertThat(delivery.body()).asString(UTF_8).isEqualTo("{\"to\":\"韩\"}");
             assertThat(List.of(delivery.key(), delivery.tag())).containsExactly("k", "paid");
-            assertThat(delivery.headers()).containsEntry("note", "\"ü\"").containsEntry("content-type", "application/json");
-            App.await("the marker's deletion", () -> app.db.queryForList("SELECT 1 FROM tallymq_txn WHERE txn_id = ?", delivery.id()).isEmpty());
+            assertThat(delivery.headers())
+                    .containsEntry("note", "\"ü\"")
+                    .containsEntry("content-type", "application/json");
+            App.await(
+                    "the marker's deletion",
+                    () -> app.db
+                            .queryForList("SELECT 1 FROM tallymq_txn WHERE txn_id = ?", delivery.id())
+                            .isEmpty());
         } finally {
             if (relay != null) {
                 relay.destroyForcibly().waitFor();

@@ -27,7 +27,8 @@ class TestModeTest {
     static class Application {}
 
     static class Shop {
-        @Autowired Tally tally;
+        @Autowired
+        Tally tally;
 
         @TallyListener(topic = "orders")
         void ship(Order order) throws IOException {
@@ -44,7 +45,8 @@ class TestModeTest {
             TestTally tally = context.getBean(TestTally.class);
             Message parcel = Message.of("parcels", new Order("tea")).withKey("k");
             tally.deliver(Message.of("orders", Map.of("item", "tea")));
-            assertThatThrownBy(() -> tally.deliver(Message.of("orders", new Order("")))).hasRootCauseMessage("nothing to ship");
+            assertThatThrownBy(() -> tally.deliver(Message.of("orders", new Order(""))))
+                    .hasRootCauseMessage("nothing to ship");
             assertThatThrownBy(() -> tally.publish(parcel)).hasMessageContaining("no open transaction");
             assertThatThrownBy(() -> tally.deliver(parcel)).hasMessageContaining("no listener");
             assertThat(tally.published()).containsExactly(parcel);
@@ -63,11 +65,14 @@ class TestModeTest {
 
     @Test
     void anImportNeedsNoDatabase() {
-        var runner = new ApplicationContextRunner().withUserConfiguration(TestTally.class, Shop.class).withConfiguration(AutoConfigurations.of(TallyAutoConfiguration.class));
+        var runner = new ApplicationContextRunner()
+                .withUserConfiguration(TestTally.class, Shop.class)
+                .withConfiguration(AutoConfigurations.of(TallyAutoConfiguration.class));
         runner.run(context -> {
             context.getBean(TestTally.class).deliver(Message.of("orders", new Order("tea")));
             assertThat(context.getBean(TestTally.class).published()).hasSize(1);
         });
-        runner.withClassLoader(new FilteredClassLoader("org.springframework.test")).run(context -> assertThat(context).getFailure().hasStackTraceContaining("only with spring-test"));
+        runner.withClassLoader(new FilteredClassLoader("org.springframework.test"))
+                .run(context -> assertThat(context).getFailure().hasStackTraceContaining("only with spring-test"));
     }
 }
