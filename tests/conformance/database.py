@@ -89,6 +89,9 @@ class Database:
 
     def __exit__(self, *_: object) -> None:
         self._connection.close()
+        if self.dialect is POSTGRESQL:  # Each of its databases takes 8 MB.
+            with self.server.connect() as connection:
+                connection.execute(f"DROP DATABASE {self.name} WITH (FORCE)")
 
     def run(self, statement: str) -> list:
         """Run a statement, and return the first column of its rows."""

@@ -53,6 +53,7 @@ def a_sender_dies_at_each_step(rig: Rig) -> None:
     lock_waits = rig.database.dialect.lock_waits
     rig.wait_for("the checks", lambda: rig.database.run(lock_waits) or is_checked_twice_since(rig, checks))
     rig.database_link.heal()
+    rig.database.run("CREATE INDEX by_label ON effect (label)")  # This waits for the dead sender's transactions.
     rig.expect_agreement()
     rolled_back = {each.transaction_id for each in rig.broker.transactions("rolled_back")}
     fenced = set(rig.database.run("SELECT txn_id FROM tallymq_txn WHERE state = 2"))
