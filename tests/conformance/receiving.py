@@ -23,13 +23,20 @@ YOUNG_MS = 11_000
 def a_handler_dies_at_each_step(rig: Rig) -> None:
     rig.start(check_after_ms=CHECK_AFTER_MS, lease_ms=LEASE_MS, workers=STEPS_MAX, pool_size=STEPS_MAX + 4)
     labels = [handler.label for handler, _ in rig.at_each_step(rig.deliver)]
+    rig.deliver("untouched")
     rig.program.kill()
     rig.database_link.heal()
-    rig.start(lease_ms=LEASE_MS)
-    rig.drain(rig.forward)
+
+    def forward(handler: Transaction) -> None:
+        if handler.label == "untouched":
+            expect("the attempt after a first crash", handler.attempt, 1)
+        rig.forward(handler)
+
+    rig.start()
+    rig.drain(forward)
     rig.expect_agreement()
     rig.database.run("DELETE FROM effect WHERE label = 'warm-up'")
-    rig.expect_handled(*labels)
+    rig.expect_handled(*labels, "untouched")
 
 
 @scenario("pruned-rows")
