@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import xxhash
 
 import tallymq
 from tallymq._db.adapter import adapter_of, drive
@@ -60,6 +61,10 @@ def test_the_situations_and_the_starter(cluster, boot, database):
         stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
         cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")
         assert list(cursor.fetchall()) == [("server {:016x} {:016x}".format(*stamp),)]
+        cursor.execute("SELECT CONCAT(consumer_group, ' ', topic) FROM tallymq_pruned")
+        notice = xxhash.xxh3_128_hexdigest(cursor.fetchone()[0].encode())
+        cursor.execute("SELECT message_id FROM tallymq_inbox WHERE consumer_group = ''")
+        assert list(cursor.fetchall()) == ([] if database is Postgres else [(notice,)])
 
 
 @pytest.mark.soak

@@ -10,7 +10,6 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import org.springframework.boot.SpringApplication;
-import tallymq.internal.sending.Sender;
 
 /**
  * Starts either example of a bank in Spring, and calls its Sender from several threads. Each line of stdin has the

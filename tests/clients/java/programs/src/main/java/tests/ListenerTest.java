@@ -58,12 +58,8 @@ class ListenerTest {
             app.send(app.message("no JSON").withTag("wanted"));
             app.send(app.message(lines).withTag("wanted"));
             assertThat(next(app)).isEqualTo(lines);
-            assertThat(new String(
-                            App.cli("dead-letter", "list", app.name, app.name, "--json")
-                                    .getInputStream()
-                                    .readAllBytes(),
-                            UTF_8))
-                    .contains("cannot be read as");
+            Process list = App.cli("dead-letter", "list", app.name, app.name, "-o", "json");
+            assertThat(list.getInputStream()).asString(UTF_8).contains("cannot be read as");
         }
     }
 

@@ -14,6 +14,7 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.Callable;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
@@ -117,6 +118,44 @@ class StarterTest {
         }
     }
 
+    @Test
+    void aTransactionThatFindsOtherTablesIsRefused() {
+        try (App app = new App().start()) {
+            app.db.execute("CREATE SCHEMA " + app.name);
+            app.db.execute("CREATE TABLE " + app.name + ".tallymq_txn AS SELECT * FROM tallymq_txn");
+            app.transactions().executeWithoutResult(status -> {
+                app.db.execute((App.ON_POSTGRES ? "SET LOCAL search_path = " : "USE ") + app.name);
+                assertThatThrownBy(() -> app.tally().publish(app.message("A"))).hasMessageContaining("checks look in");
+                app.db.execute(App.ON_POSTGRES ? "RESET search_path" : "USE bank");
+                status.setRollbackOnly();
+            });
+        }
+    }
+
+    @Test
+    void theRowsOfADeadProcessAreSwept() throws Exception {
+        try (App dead = new App().start(App.Collector.class)) {
+            dead.send(dead.message("A"));
+            String marker = dead.next().id();
+            String oldFence = "a".repeat(32);
+            String youngFence = "b".repeat(32);
+            String query = "SELECT txn_id FROM tallymq_txn WHERE txn_id IN (?, ?, ?)";
+            Callable<List<String>> left = () -> dead.db.queryForList(query, String.class, marker, oldFence, youngFence);
+            App.await("the marker's deletion", () -> left.call().isEmpty());
+            long anHourAgo = Instant.now().minusSeconds(3600).toEpochMilli();
+            dead.db.update(
+                    "INSERT INTO tallymq_txn VALUES (?, 1, ?), (?, 2, 1), (?, 2, ?)",
+                    marker,
+                    anHourAgo,
+                    oldFence,
+                    youngFence,
+                    anHourAgo);
+            try (App successor = new App("tallymq.service=" + dead.name).start()) {
+                App.await("the sweep", () -> left.call().equals(List.of(youngFence)));
+            }
+        }
+    }
+
     @ParameterizedTest
     @ValueSource(strings = {"half", "relay"})
     void aMessageArrivesWithAllItsParts(String mode) throws Exception {
@@ -133,11 +172,7 @@ class StarterTest {
             assertThat(delivery.headers())
                     .containsEntry("note", "\"ü\"")
                     .containsEntry("content-type", "application/json");
-            App.await(
-                    "the marker's deletion",
-                    () -> app.db
-                            .queryForList("SELECT 1 FROM tallymq_txn WHERE txn_id = ?", delivery.id())
-                            .isEmpty());
+
         } finally {
             if (relay != null) {
                 relay.destroyForcibly().waitFor();

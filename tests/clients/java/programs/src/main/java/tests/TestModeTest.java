@@ -23,7 +23,8 @@ import tallymq.spring.TestTally;
 class TestModeTest {
     record Order(String item) {}
 
-    @EnableAutoConfiguration
+    @EnableAutoConfiguration(
+            excludeName = "org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration")
     static class Application {}
 
     static class Shop {
