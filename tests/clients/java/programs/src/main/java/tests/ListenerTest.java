@@ -25,6 +25,7 @@ import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.Delivery;
 import tallymq.RetryLaterException;
+import tallymq.Tally;
 import tallymq.spring.TallyListener;
 
 /** What the conformance suite does not ask of listeners. */
@@ -100,6 +101,28 @@ class ListenerTest {
             app.context.stop();
             app.context.start();
             expect(app, "hang1");
+        }
+    }
+
+    static class Forwarding extends Recording {
+        @Autowired Tally tally;
+
+        @TallyListener(topic = "${topic}", maxAttempts = 1)
+        void receive(String topic, Delivery delivery) {
+            calls.seen.add("attempt" + delivery.attempt());
+            tally.publish(topic, "k", "forwarded");
+        }
+    }
+
+    @Test
+    void aPublishThatTheBrokerPutsOffUsesNoAttempt() throws Exception {
+        try (App next = new App().start(); App app = new App("tallymq.timeout=8s").start(Calls.class, Forwarding.class)) {
+            assertThat(App.cli("topic", "update", next.name, "--pause").waitFor()).isZero();
+            app.send(app.message(next.name));
+            expect(app, "attempt1", "attempt1");
+            App.await("bad health", () -> app.health().contains("TOPIC_PAUSED"));
+            assertThat(App.cli("topic", "update", next.name, "--resume").waitFor()).isZero();
+            App.await("good health", () -> app.health().startsWith("UP"));
         }
     }
 

@@ -27,6 +27,7 @@ final class Leases {
     static final int HELD_MAX = 1000;
 
     private static final int REASON_LENGTH_MAX = 1024;
+    private static final long LINGER_MS = 25;
 
     private final Broker broker;
     private final Problems problems;
@@ -34,6 +35,7 @@ final class Leases {
     private final Set<String> held = ConcurrentHashMap.newKeySet();
     private final List<String> toAcknowledge = new ArrayList<>();
     private boolean isAcknowledging;
+    private long lingerMs;
 
     Leases(Broker broker, Duration lease, Problems problems) {
         this.broker = broker;
@@ -69,13 +71,11 @@ final class Leases {
         broker.call(BrokerGrpc.getExtendMethod(), request.build());
     }
 
-    /** Acknowledgements gather while the previous call runs. */
+    /** Acknowledgements gather while the previous call runs, and a little longer if nothing waits for them. */
     synchronized void acknowledge(Received message) {
         toAcknowledge.add(message.raw().getReceipt());
-        if (!isAcknowledging) {
-            sendAcknowledgements();
-        }
-    }
+        lingerMs = message.raw().getFencingToken() != 0 || message.raw().getSuspect() ? 0 : LINGER_MS;
+        if (!isAcknowledging) { scheduleAcknowledgements(); } }
 
     void fail(Received message, Throwable error) {
         var request = NackRequest.newBuilder().addReceipts(message.raw().getReceipt());
@@ -99,17 +99,18 @@ final class Leases {
         }
     }
 
-    private synchronized void sendAcknowledgements() {
+    private synchronized void scheduleAcknowledgements() {
         isAcknowledging = !toAcknowledge.isEmpty();
-        if (isAcknowledging) {
-            var request = AckRequest.newBuilder().addAllReceipts(toAcknowledge).build();
-            toAcknowledge.clear();
-            // A shard without a leader must not delay the acknowledgements of the other shards for long.
-            settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList())
-                    .copy()
-                    .orTimeout(250, TimeUnit.MILLISECONDS)
-                    .whenCompleteAsync((reply, error) -> sendAcknowledgements(), broker.timer());
-        }
+        if (isAcknowledging) { broker.timer().schedule(this::sendAcknowledgements, lingerMs, TimeUnit.MILLISECONDS); }
+    }
+
+    private synchronized void sendAcknowledgements() {
+        var request = AckRequest.newBuilder().addAllReceipts(toAcknowledge).build();
+        toAcknowledge.clear();
+        // A shard without a leader must not delay the acknowledgements of the other shards for long.
+        settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList()).copy()
+                .orTimeout(250, TimeUnit.MILLISECONDS)
+                .whenCompleteAsync((reply, error) -> scheduleAcknowledgements(), broker.timer());
     }
 
     private <Q> CompletableFuture<SettleReply> settle(

@@ -20,8 +20,10 @@ import tallymq.v1.EndTransactionRequest;
 final class Decider {
     private static final int WAITING_MAX = 20_000;
     private static final int CALLS_MAX = 128;
-    /** Each batch costs the database a commit, so a busy sender's next batch gathers for a moment. */
-    private static final long PAUSE_MS = 10;
+    /** A batch costs a commit in the database and in the broker, so the busier a sender, the longer it gathers. */
+    private static final long PAUSE_MS_EACH = 8;
+
+    private static final long PAUSE_MS_MAX = 40;
 
     private final Broker broker;
     private final Resolver resolver;
@@ -64,7 +66,7 @@ final class Decider {
                 batch.add(waiting.take());
                 waiting.drainTo(batch, Sql.IDS_MAX - 1);
                 resolve(batch);
-                Thread.sleep(PAUSE_MS);
+                Thread.sleep(Math.min(PAUSE_MS_EACH * batch.size(), PAUSE_MS_MAX));
             }
         } catch (InterruptedException stopped) {
             Thread.currentThread().interrupt();

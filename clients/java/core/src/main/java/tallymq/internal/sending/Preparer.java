@@ -1,6 +1,7 @@
 package tallymq.internal.sending;
 
 import com.google.protobuf.ByteString;
+import java.lang.System.Logger.Level;
 import java.time.Instant;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
@@ -9,6 +10,7 @@ import tallymq.Message;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 import tallymq.v1.BrokerGrpc;
 import tallymq.v1.EndTransactionReply;
@@ -23,11 +25,12 @@ final class Preparer {
 
     private final Settings settings;
     private final Broker broker;
+    private final Problems problems;
     private final Semaphore abandonedKib = new Semaphore(ABANDONED_KIB_MAX);
 
-    Preparer(Settings settings, Broker broker) {
+    Preparer(Settings settings, Broker broker, Problems problems) {
         this.settings = settings;
-        this.broker = broker;
+        this.broker = broker; this.problems = problems;
     }
 
     Half prepare(Encoded encoded, String derivedFrom, String database) {
@@ -42,6 +45,7 @@ final class Preparer {
         var call = broker.start(BrokerGrpc.getPrepareMethod(), request);
         try {
             PrepareTransactionReply reply = Broker.await(call);
+if (reply.getDatabase().isEmpty()) { problems.logRarely(Level.WARNING, "A node is older than 0.5.0", "its messages are not protected from a repair, or from checks on a copy of the database."); }
             return new Half(reply.getId(), reply.getTransactionId(), database, nowMs);
         } catch (TallyException error) {
             if (error.errorName().isEmpty() || error.isRetryable()) {

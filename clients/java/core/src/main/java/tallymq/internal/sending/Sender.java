@@ -46,7 +46,7 @@ public final class Sender {
         this.database = database;
         upkeep = new Upkeep("upkeep", 2, problems);
         home = new Home(database, upkeep.executor());
-        preparer = new Preparer(settings, broker);
+        preparer = new Preparer(settings, broker, problems);
         cleaner = new MarkerCleaner(database, broker, settings.service());
         var resolver = new Resolver(database, home, settings.service(), problems);
         ended = new Decider("decisions", broker, resolver, cleaner, problems);
