@@ -10,14 +10,14 @@ from typing import cast
 import structlog
 
 from tallymq.proto.access_keys import RECOVERY_ERROR_FILE, RECOVERY_FILE, read_recovery
-from tallymq.service.core.access import SYSTEM, Authorizer
+from tallymq.service.core.access.authorizer import SYSTEM, Authorizer
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.operations.calls import Calls
-from tallymq.service.core.replica_queries import access_revision
+from tallymq.service.core.queries.replica_queries import access_revision
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.access import AccessKey
 from tallymq.txn.model.types import MACHINE_VERSION_11

@@ -15,11 +15,11 @@ from random import Random
 import structlog
 
 from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.service.core.admin.cluster.topology import members_of, places_of
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.topology import members_of, places_of
-from tallymq.service.core.watching import poll_until
+from tallymq.service.core.queries.watching import poll_until
 from tallymq.txn.model.types import NodeStage
 from tallymq.txn.queries import lookup
 

@@ -9,7 +9,7 @@ import structlog
 
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.replica_queries import POSITIONS_AT_ONCE
+from tallymq.service.core.queries.replica_queries import POSITIONS_AT_ONCE
 from tallymq.service.observability.metrics import Samples
 from tallymq.service.observability.traffic import PAIRS_MAX
 from tallymq.txn.model import keys

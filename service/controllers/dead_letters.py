@@ -20,7 +20,7 @@ from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import POSITIONS_AT_ONCE
+from tallymq.service.core.queries.replica_queries import POSITIONS_AT_ONCE
 from tallymq.service.core.upgrade import enable_version
 from tallymq.service.observability.metrics import Samples
 from tallymq.txn.consumption.group_options import dead_letters_kept_ms, expires_after_ms

@@ -11,14 +11,14 @@ import asyncio
 import structlog
 
 from tallymq.service.controllers.dead_letters import Expiry
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.messaging import Messaging
-from tallymq.service.core.replica_queries import group_pages, positions_of
+from tallymq.service.core.queries.replica_queries import group_pages, positions_of
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.model.commands import ExpireGroup
 from tallymq.txn.queries import lookup

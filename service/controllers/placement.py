@@ -15,13 +15,13 @@ from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.membership import Change, ChangeRejection, Demote, Remove
 from tallymq.raftlog.node.placement import DesiredMembers, is_as_desired, next_change
 from tallymq.raftlog.settings import METADATA_SHARD, Member
+from tallymq.service.core.admin.cluster.topology import members_of, places_of, reachable_nodes
 from tallymq.service.core.alarm import RETRY_MS, Alarm, PerShard
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import shards_text
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
-from tallymq.service.core.replica_queries import Members, members
-from tallymq.service.core.topology import members_of, places_of, reachable_nodes
+from tallymq.service.core.queries.replica_queries import Members, members
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.commands import EndOperation
 from tallymq.txn.model.types import NodeStage, OperationStage

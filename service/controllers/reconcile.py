@@ -26,9 +26,9 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata, put_group, require_deletions_seen
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import group_pages_of, has_group_remnants
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
-from tallymq.service.core.topic_groups import groups_of, is_deleted
+from tallymq.service.core.queries.replica_queries import group_pages_of, has_group_remnants
+from tallymq.service.core.queries.topic_groups import groups_of, is_deleted
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.model.answers import GroupInfo, GroupRecord, TopicInfo
 from tallymq.txn.model.commands import Command, EnsureQueue, PutGroup

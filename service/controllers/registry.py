@@ -13,10 +13,10 @@ from tallymq.service.auth.revocation import Revocations
 from tallymq.service.config.addresses import Reached, dialable, is_loopback, plausible_addresses
 from tallymq.service.config.settings import Address
 from tallymq.service.config.values import parse_address
+from tallymq.service.core.admin.cluster.topology import MEMBERS, declared_nodes_max, names_of
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.signals import Signal
-from tallymq.service.core.topology import MEMBERS, declared_nodes_max, names_of
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.commands import PutNode
 from tallymq.txn.model.outcomes import Rejection, Result

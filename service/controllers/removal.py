@@ -20,7 +20,7 @@ from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import (
+from tallymq.service.core.queries.replica_queries import (
     deletion_progress,
     has_group_remnants,
     has_queue,

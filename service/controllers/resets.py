@@ -17,7 +17,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import require_deletions_seen
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import has_reset
+from tallymq.service.core.queries.replica_queries import has_reset
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.commands import EndReset

@@ -15,8 +15,8 @@ import structlog
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
-from tallymq.service.core.watching import poll_until
+from tallymq.service.core.queries.watching import poll_until
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.model.answers import QueueInfo
 from tallymq.txn.model.commands import TrimQueue
 from tallymq.txn.model.outcomes import QueueTrimmed

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import structlog
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused

@@ -10,7 +10,7 @@ from heapq import nlargest
 
 import structlog
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.admin.cluster.nodes import StalledGroup
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import Alarm

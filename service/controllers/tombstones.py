@@ -16,7 +16,7 @@ from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import forgotten_index, group_pages
+from tallymq.service.core.queries.replica_queries import forgotten_index, group_pages
 from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.model.commands import DeletedGroup, ForgetGroups
 from tallymq.txn.model.types import MACHINE_VERSION_12

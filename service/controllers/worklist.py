@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import PAGE, group_pages, topic_pages
+from tallymq.service.core.queries.replica_queries import PAGE, group_pages, topic_pages
 from tallymq.txn.model.answers import GroupRecord, TopicInfo
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup

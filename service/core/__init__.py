@@ -1,1 +1,5 @@
-"""The protocol-neutral core. Fronts call it through `broker.Broker`; it imports no front and no gRPC."""
+"""The protocol-neutral core. Fronts call it through `api.Core`; it imports no front and no gRPC.
+
+Each package has one subject. Of the modules beside them, `api`, `broker`, `dispatch` and `messaging` connect the
+packages. The packages build on the other modules, such as `cluster`, `host` and `errors`.
+"""

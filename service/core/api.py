@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.revocation import SharedRechecks
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.clients.registry import Clients
 from tallymq.service.core.consume.subscription import Subscription
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker
+from tallymq.service.core.forwarding.route_feed import RouteFeed
 from tallymq.service.core.forwarding.subscription import ForwardedSubscription
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.identity.standing import Standing
 from tallymq.service.core.quotas.connections import Connections
-from tallymq.service.core.revocation import SharedRechecks
-from tallymq.service.core.route_feed import RouteFeed
 from tallymq.service.core.simple.broker import SimpleBroker
 
 AnyBroker = Broker | ForwardingBroker

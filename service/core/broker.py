@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from functools import partial
 
 from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Frame, HalfFrame, SessionOptions
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_subscription
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads

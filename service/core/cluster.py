@@ -16,9 +16,9 @@ from tallymq.service.auth.revocation import Revocations
 from tallymq.service.core import current_change, leaderless
 from tallymq.service.core.errors import Error, Refused, from_exception, from_outcome
 from tallymq.service.core.host import Host, Shard
+from tallymq.service.core.shares.time_slices import SharedTimeSlice, answer_of
 from tallymq.service.core.signals import Signal
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.time_slices import SharedTimeSlice, answer_of
 from tallymq.txn.model import outcomes
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Command

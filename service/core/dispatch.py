@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.audit.recorder import Recorder
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import from_exception

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict
 from tallymq.proto.broker_logic.model import Accepted, ConsumerOptions, Delivered, Frame, HalfFrame, Handle, Route
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers, check_fetch
 from tallymq.service.core.consume.filter_holds import FilterHolds
@@ -20,7 +20,7 @@ from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.metadata_wait import MetadataWait
 from tallymq.service.core.routing import find_route
 from tallymq.service.core.shares.pools import Pools
-from tallymq.service.core.time_slices import Pace
+from tallymq.service.core.shares.time_slices import Pace
 from tallymq.service.core.transactions.halves import Half, read_halves
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.commands import Decision, LeasedRange

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar, c
 from tallymq.service.config.settings import ServerSettings, Setting
 
 if TYPE_CHECKING:
-    from tallymq.service.core.access import Authorizer
+    from tallymq.service.core.access.authorizer import Authorizer
     from tallymq.service.core.api import Core
     from tallymq.service.core.broker import Broker
     from tallymq.service.core.cluster import Cluster

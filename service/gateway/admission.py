@@ -17,7 +17,7 @@ from tallymq.service.auth.authority import UNREADABLE, fingerprint_of
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import nodes_need_name
+from tallymq.service.core.access.authorizer import nodes_need_name
 
 PROTOCOL_VERSION = 1
 

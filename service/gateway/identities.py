@@ -6,7 +6,7 @@ import hashlib
 import time
 
 from tallymq.service.auth.certificates import MAKE_CERTIFICATE
-from tallymq.service.core.access import MQTT_PREFIX, SYSTEM, Principal
+from tallymq.service.core.access.authorizer import MQTT_PREFIX, SYSTEM, Principal
 from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, is_access_key

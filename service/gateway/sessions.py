@@ -13,7 +13,7 @@ from functools import partial
 from itertools import count
 
 from tallymq.proto.broker_logic.model import Check, SessionOptions
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature

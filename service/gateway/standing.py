@@ -6,7 +6,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from time import monotonic
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access.users import AuthStatus
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.standing import administers_cluster

@@ -23,7 +23,7 @@ from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.host import Shard
-from tallymq.service.core.time_slices import answer_of
+from tallymq.service.core.shares.time_slices import answer_of
 from tallymq.service.peers.rpc import PeerRpc
 
 RETRY_S = 0.1

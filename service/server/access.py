@@ -8,7 +8,7 @@ from tallymq.service.auth.authority import signs_clients
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.access import PolicyKeeper
-from tallymq.service.core.access import build_authorizer
+from tallymq.service.core.access.authorizer import build_authorizer
 from tallymq.service.core.audit.recorder import Recorder
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.forwarding.rpc import Rpc

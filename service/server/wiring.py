@@ -12,13 +12,11 @@ from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.quotas import Exchange
-from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
 from tallymq.service.core.admin.cluster.erasure import ErasureAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
 from tallymq.service.core.admin.cluster.nodes import ReportSources
 from tallymq.service.core.admin.topics import delayed
-from tallymq.service.core.administration import Administration
 from tallymq.service.core.api import Core
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.cluster import Cluster
@@ -30,6 +28,7 @@ from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc, Served
 from tallymq.service.core.identity.authenticator import Authenticator
 from tallymq.service.core.produce.sources import Sources
+from tallymq.service.core.queries import replica_queries, transaction_queries
 from tallymq.service.core.quotas.gauges import add_tenant_gauges
 from tallymq.service.core.shares.memory import MemoryAlarm
 from tallymq.service.core.transactions.cross_shard import Resolvers
@@ -41,6 +40,7 @@ from tallymq.service.observability.metrics import Metrics
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
 from tallymq.service.server.access import Access
+from tallymq.service.server.administration import Administration
 from tallymq.service.server.components import Components, Step
 from tallymq.service.server.controllers import Monitors, NodeControllers, ShardControllers
 from tallymq.service.server.data_path import DataPath

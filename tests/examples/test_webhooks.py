@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 import uvicorn
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.simple.model import Message
 from tests.service.running import running
 from tests.support.operations import admin_of

@@ -13,12 +13,12 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import frames_pb2, relay_pb2
 from tallymq.proto.broker_logic.model import SessionOptions
-from tallymq.service.core import replica_queries
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.messaging import Messaging
+from tallymq.service.core.queries import replica_queries
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.producers import OpenCheck, Producers
 from tallymq.service.core.transactions.resolution_codec import DECIDED, ResolutionRequest, request_message

@@ -7,7 +7,7 @@ import pytest
 from tallymq.proto import messaging_pb2
 from tallymq.raftlog.errors import NotLeader, ShardStopped
 from tallymq.raftlog.node.shard import PIGGYBACK_S_MAX
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.fronts.native.leases import answer_lease_request
 from tallymq.txn.model.commands import Barrier
 from tallymq.txn.queries import lookup

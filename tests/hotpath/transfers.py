@@ -20,7 +20,7 @@ from unittest.mock import patch
 
 from benchmarks.frames import DEADLINE_MS, FrameMaker
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.fronts.grpc.intake import END, Context
 from tallymq.service.fronts.native.messaging import Messaging
 from tallymq.txn.messages import transaction

@@ -17,7 +17,7 @@ import grpc
 from benchmarks.frames import FrameMaker
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.config.loading import load
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.native.messaging import Messaging

@@ -10,7 +10,7 @@ from tallymq.proto import admin_pb2
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import LeasedRange, NegativeAcknowledge, Publish
 from tests.simulator.calls import Answer, Answered, Call, Script, Sleep

@@ -14,7 +14,7 @@ import xxhash
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import Acknowledge, Barrier, LeasedRange
 from tallymq.txn.model.types import Identity

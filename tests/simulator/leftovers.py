@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from tallymq.raftlog.errors import BodyDamaged, BodyRemoved
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.raftlog.storage.keys import stage_key
-from tallymq.service.core.replica_queries import has_group_remnants
+from tallymq.service.core.queries.replica_queries import has_group_remnants
 from tallymq.txn.consumption.removal import OF_QUEUE
 from tallymq.txn.model import keys
 from tallymq.txn.model.answers import TopicInfo

@@ -4,7 +4,7 @@ from collections.abc import Generator
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tests.simulator.admin_clients import AdminClient
 from tests.simulator.calls import Answer, Call, Script, Sleep

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.audit import catalog
 from tallymq.service.core.audit.outbox import ELECTION_S, LASTING_ERRORS, Outbox, write_to_log
 from tallymq.service.core.cluster import Cluster

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.service.core import current_change
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.audit.outbox import Outbox, write_to_log
-from tallymq.service.core.policy import tenant_of
 from tallymq.txn.model.audit import AuditRecord
 
 WINDOW_S = 60.0

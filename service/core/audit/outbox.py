@@ -14,13 +14,13 @@ from msgspec.structs import asdict, replace
 
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.rpc import Rpc
-from tallymq.service.core.policy import tenant_of
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.core.upgrade import enable_in_order, require_version
 from tallymq.txn.metadata import audit

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core import current_change
-from tallymq.service.core.access import Authorizer
+from tallymq.service.core.access.authorizer import Authorizer
 from tallymq.service.core.audit.changes import Change, within_deadline
 from tallymq.service.core.audit.denials import Denials
 from tallymq.service.core.audit.outbox import Outbox

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import structlog
 from msgspec import Struct
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.shares.pool import Shares, holder_of
 from tallymq.service.core.tasks import Tasks

@@ -12,11 +12,11 @@ from collections.abc import AsyncIterator, Callable
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, check_name, check_range, check_ranges
 from tallymq.proto.slices import Sliced
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import positions_of
+from tallymq.service.core.queries.replica_queries import positions_of
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import DeadLetterInfo, QueueInfo

@@ -27,7 +27,7 @@ from tallymq.service.core.consume.priorities import PriorityGate, PriorityGates
 from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
-from tallymq.service.core.time_slices import TimeSlices
+from tallymq.service.core.shares.time_slices import TimeSlices
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo

@@ -19,7 +19,7 @@ from tallymq.proto.broker_logic.filters import Filter, conflict, is_same, matche
 from tallymq.proto.broker_logic.scanning import filter_update, group_filter
 from tallymq.proto.broker_logic.validation import check_name
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.upgrade import require_support, require_version

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.shares.pools import Pools

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import structlog
 
 from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.tasks import Tasks

@@ -14,7 +14,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_ranges,
 )
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.errors import Error, Refused, clipped

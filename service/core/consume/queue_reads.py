@@ -14,7 +14,7 @@ from tallymq.proto.broker_logic.broadcast import (
 )
 from tallymq.proto.broker_logic.filters import matcher_of
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.watches import Watches
 from tallymq.service.core.host import Shard

@@ -11,7 +11,7 @@ import asyncio
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, check_read, position_of
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.queue_reads import QueueReads
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.broker import ForwardingBroker

@@ -34,7 +34,8 @@ from tallymq.proto.broker_logic.validation import (
     check_ranges,
 )
 from tallymq.raftlog.settings import METADATA_SHARD
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.revocation import until_denied
 from tallymq.service.core.consume import presence
 from tallymq.service.core.consume.consumers import check_fetch, check_subscription
 from tallymq.service.core.consume.filter_claims import FilterClaims
@@ -54,10 +55,9 @@ from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.operations.model import Arguments, Operation
 from tallymq.service.core.produce.identities import DEADLINE_MS_DEFAULT, Identities
 from tallymq.service.core.produce.sources import Sources
-from tallymq.service.core.revocation import until_denied
 from tallymq.service.core.shares.pools import Pools
+from tallymq.service.core.shares.time_slices import Pace
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.time_slices import Pace
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo

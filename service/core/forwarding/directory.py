@@ -6,10 +6,10 @@ from collections.abc import Collection
 from typing import Protocol
 
 from tallymq.proto.broker_logic.model import Route
+from tallymq.service.core.admin.cluster.topology import reachable_nodes
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.routing import local_route
 from tallymq.service.core.signals import Signal
-from tallymq.service.core.topology import reachable_nodes
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries.epoch import epoch_of
 

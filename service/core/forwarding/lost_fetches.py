@@ -11,7 +11,7 @@ import structlog
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.lifecycle import deadline

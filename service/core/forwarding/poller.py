@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import FETCH_BYTES_MAX, RECORDS_MAX
 from tallymq.proto.slices import Sliced
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception, shards_text
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.lost_fetches import LostFetches

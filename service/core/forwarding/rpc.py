@@ -21,7 +21,7 @@ import structlog
 from msgspec import Raw, Struct
 
 from tallymq.proto.refusals import BY_NAME, Error
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused, from_exception
 from tallymq.service.core.forwarding.codec import Signature, encode
 from tallymq.service.core.shares.pool import TenantShares

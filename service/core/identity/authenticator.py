@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX, JWT, KEY_ID
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.failures import FailedLogins
 

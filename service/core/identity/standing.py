@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Protocol
 
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
-from tallymq.service.core.policy import tenant_of
+from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.txn.model.access import AuthMode, Grant
 
 

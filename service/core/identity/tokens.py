@@ -13,14 +13,14 @@ import jwt
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX
 from tallymq.service.config.settings import ServerSettings, SettingsError
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import JWT_PREFIX, tenant_of
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import check_protected
 from tallymq.service.core.identity.issuer_keys import IssuerKeys
 from tallymq.service.core.identity.key_formats import KeysUnusable
 from tallymq.service.core.identity.key_sources import KeysUrl
-from tallymq.service.core.policy import JWT_PREFIX, tenant_of
-from tallymq.service.core.time_slices import SharedTimeSlice
+from tallymq.service.core.shares.time_slices import SharedTimeSlice
 
 CACHED_MAX = 10_000
 SKEW_S = 60

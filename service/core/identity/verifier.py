@@ -11,12 +11,12 @@ import structlog
 
 from tallymq.proto.access_keys import digest_of
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import MQTT_PREFIX, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import MQTT_PREFIX, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, check_protected, is_access_key
 from tallymq.service.core.identity.secrets import Secrets
-from tallymq.service.core.watching import LEADER_REPLY_S_MAX, catch_up_with_leader
+from tallymq.service.core.queries.watching import LEADER_REPLY_S_MAX, catch_up_with_leader
 from tallymq.txn.model.access import AccessKey, AuthMode
 
 if TYPE_CHECKING:

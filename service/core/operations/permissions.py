@@ -6,9 +6,9 @@ from operator import attrgetter
 from typing import Any
 
 from tallymq.proto.broker_logic.model import ConsumerOptions, Frame, HalfFrame, Ranges
-from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.policy import Kind
 from tallymq.service.core.operations.model import Permission
-from tallymq.service.core.policy import Kind
 
 _topic_of = attrgetter("topic")
 

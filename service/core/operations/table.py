@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.service.core.access import Action
+from tallymq.service.core.access.authorizer import Action
 from tallymq.service.core.admin.access.audit import AuditAdmin, may_read_audit_log
 from tallymq.service.core.admin.access.tenants import TenantAdmin, may_describe_tenant, may_see_quotas
 from tallymq.service.core.admin.access.users import AccessAdmin, may_change_grants, may_see_permission

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tallymq.proto.broker_logic.limits import PAUSED_RETRY_MS
 from tallymq.proto.broker_logic.validation import check_name, check_source
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.upgrade import require_version

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from time import monotonic
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.quotas.errors import RETRY_MS, exceeded
 from tallymq.service.observability.metrics import Metrics

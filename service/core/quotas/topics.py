@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from tallymq.proto.broker_logic.topics import check_topic
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.quotas.errors import exceeded
 from tallymq.txn.metadata.tenant import tenant_subject

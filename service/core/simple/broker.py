@@ -25,7 +25,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_ranges,
 )
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics.delayed import DelayedAdmin
 from tallymq.service.core.forwarding.broadcast import Broadcasts
 from tallymq.service.core.forwarding.broker import ForwardingBroker

@@ -12,7 +12,7 @@ import structlog
 from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline

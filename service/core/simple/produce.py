@@ -17,7 +17,7 @@ from tallymq.proto.broker_logic.model import Accepted, EncodedBatch, Frame, Half
 from tallymq.proto.broker_logic.requests import request_of, with_window
 from tallymq.proto.broker_logic.validation import check_text
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint, spread_of
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
 from tallymq.service.core.produce.identities import for_producer
 from tallymq.service.core.simple.coalescing import Coalescer

@@ -14,9 +14,9 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
 from tallymq.proto.headers import RESERVED_HEADERS, first_copy_time_ms, inbox_id, outbox_id
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.txn.messages.frame import DELIVERY_AHEAD_MS_MAX
 
 PLAIN_BYTES_MAX = 16 << 20

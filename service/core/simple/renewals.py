@@ -15,7 +15,7 @@ import structlog
 
 from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, RANGES_MAX
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.simple.errors import outcomes

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import structlog
 
 from tallymq.proto.broker_logic.errors import Error, Refused, clipped
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.simple.errors import hints
 from tallymq.service.core.simple.produce import Producer

@@ -13,14 +13,14 @@ from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import Check, Handle
 from tallymq.proto.slices import positions_of
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.messaging import Messaging
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import StoredMessage, TransactionCheck
 from tallymq.service.core.simple.records import message_id, stored_message
 from tallymq.service.core.simple.tokens import Tokens
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.transactions.halves import Half
 from tallymq.txn.model.types import Role
 

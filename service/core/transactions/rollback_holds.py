@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.transactions.checks import Checks

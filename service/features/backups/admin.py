@@ -18,7 +18,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.validation import check_present, check_range
 from tallymq.raftlog.errors import StoreFailed, TooManyTombstones
 from tallymq.service.core import current_change
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.features.backups.admin import BackupAdmin
 from tallymq.service.features.backups.operations import OPERATIONS

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.layout import set_size
 from tallymq.proto.broker_logic.validation import check_name
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.features.mirrors.admin import MirrorAdmin, MirrorStatus
 from tallymq.service.features.mirrors.model import Login, Read

@@ -1,7 +1,7 @@
 """Builds a node's side of mirrors, as their source and as their target."""
 
 from tallymq.proto.broker_logic.topics import TopicChanges
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.features.interface import Loops, Node
 from tallymq.service.features.mirrors.admin import MirrorAdmin

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.scanning import SCAN_BYTES_MAX, Batches
 from tallymq.proto.broker_logic.validation import QUEUE_COUNT_MAX, WAIT_MS_MAX, check_items, check_name, check_range
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard

@@ -6,8 +6,8 @@ against it, and only then calls the core with `Principal.over_mqtt`.
 
 from __future__ import annotations
 
-from tallymq.service.core.access import Principal
-from tallymq.service.core.mqtt_grants import Filters
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.mqtt_grants import Filters
 from tallymq.service.features.mqtt.store import Grants
 
 

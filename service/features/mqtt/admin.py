@@ -7,7 +7,7 @@ from msgspec import Struct
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.quotas import subject_of_tenant
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_name, check_range, check_text
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.upgrade import enable_version, require_version

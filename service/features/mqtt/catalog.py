@@ -9,7 +9,7 @@ from msgspec import msgpack
 
 from tallymq.proto.broker_logic.broadcast import Position, ReadOptions
 from tallymq.proto.broker_logic.model import Delivered
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.consume.queue_reads import QueueReads

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq.proto.broker_logic.broadcast import ReadOptions
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mqtt.feeds import GONE

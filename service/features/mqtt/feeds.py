@@ -14,11 +14,11 @@ from itertools import zip_longest
 from typing import Protocol
 
 from tallymq.proto.broker_logic.broadcast import Page, Position, ReadOptions, position_of
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
+from tallymq.service.core.shares.time_slices import SharedTimeSlice
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.time_slices import SharedTimeSlice
 from tallymq.service.features.mqtt.calls import RETRY_S
 from tallymq.service.features.mqtt.catalog import Catalog
 from tallymq.service.features.mqtt.model import Place, Stored, Subscription

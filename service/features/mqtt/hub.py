@@ -16,7 +16,7 @@ from itertools import count
 
 import structlog
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.lifecycle import deadline

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.service.core.access import Action
+from tallymq.service.core.access.authorizer import Action
 from tallymq.service.core.operations.model import FILTERS, METADATA, RECHECKS, Audit, Operation, Servers, Table
 from tallymq.service.core.operations.permissions import identified, may
 from tallymq.service.features.mqtt.admin import MqttAdmin, may_manage_sessions

@@ -14,7 +14,7 @@ from time import monotonic
 
 from msgspec import msgpack
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.coalescing import BATCH_CALLS_MAX, Coalescer

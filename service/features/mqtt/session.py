@@ -10,7 +10,7 @@ from itertools import groupby
 import structlog
 from msgspec import msgpack
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.mqtt.access import Access

@@ -15,12 +15,12 @@ from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.batches import KEY_BYTES_MAX
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_present, check_range, check_text
-from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.mqtt_grants import Filters
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_in_metadata
 from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.mqtt_grants import Filters
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.features.mqtt.reservations import Reservations

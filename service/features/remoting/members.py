@@ -10,7 +10,7 @@ import asyncio
 from dataclasses import dataclass, field
 
 from tallymq.proto.broker_logic.validation import check_items, check_name, check_text
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.tasks import Tasks

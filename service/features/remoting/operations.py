@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.operations.model import METADATA, SHARD, Operation, Table
 from tallymq.service.core.operations.permissions import may
 from tallymq.service.features.remoting.members import Members

@@ -13,7 +13,7 @@ from tallymq.proto.broker_logic.broadcast import ReadOptions, ShardReader, check
 from tallymq.proto.broker_logic.filters import Matcher, long_matcher_of
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, WAIT_MS_MAX, check_name, check_range, check_text
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.consumers import Consumers
 from tallymq.service.core.consume.groups import ensure_on_shard

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, from_outcome
 from tallymq.service.core.identity.secrets import Secrets

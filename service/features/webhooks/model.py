@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 
 import structlog
 
-from tallymq.service.core.access import WEBHOOK_CREDENTIAL, Principal
+from tallymq.service.core.access.authorizer import WEBHOOK_CREDENTIAL, Principal
 from tallymq.service.core.errors import clipped
 from tallymq.service.core.simple.model import Received, TransactionCheck
 from tallymq.service.features.webhooks.assignment import DISABLED, Status

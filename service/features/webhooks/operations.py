@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from tallymq.service.core.access import Action
+from tallymq.service.core.access.authorizer import Action
 from tallymq.service.core.operations.model import FILTERS, METADATA, RECHECKS, Audit, Operation, Servers, Table
 from tallymq.service.core.operations.permissions import both, identified
 from tallymq.service.features.webhooks.admin import WebhookAdmin, may_on_group, may_own

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import asdict, replace
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access.users import AccessAdmin, User
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls

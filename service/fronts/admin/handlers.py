@@ -19,7 +19,7 @@ from tallymq.proto.broker_logic.purges import purge_of
 from tallymq.proto.broker_logic.search import found_reply, search_of
 from tallymq.proto.broker_logic.topics import changes_of, holder_message, options_of, topic_message
 from tallymq.proto.broker_logic.trace import trace_of
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access.audit import AuditAdmin, AuditFilter
 from tallymq.service.core.admin.access.tenants import TenantAdmin
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin

@@ -16,13 +16,13 @@ from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, FORWARD_T
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_node_name, check_text
 from tallymq.proto.credentials import AUTHORIZATION_KEY
 from tallymq.service.auth.revocation import issue_time_ms
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Caller, certified_principal
 from tallymq.service.core.lifecycle import deadline
-from tallymq.service.core.retries import for_call
-from tallymq.service.core.time_slices import SharedTimeSlice
+from tallymq.service.core.operations.retries import for_call
+from tallymq.service.core.shares.time_slices import SharedTimeSlice
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX, decode, no_singles
 from tallymq.service.fronts.grpc.intake import END, UNCOUNTED_BYTES, Context, Intake
 from tallymq.service.fronts.grpc.status import abort

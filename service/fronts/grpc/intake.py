@@ -14,11 +14,11 @@ from typing import Any
 import grpc
 
 from tallymq.raftlog.transport.acceptor import first_of_busiest
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.sockets import address_of_peer
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.policy import tenant_of
 
 Context = grpc.aio.ServicerContext[Any, Any]
 END: Any = grpc.aio.EOF  # type: ignore[attr-defined]

@@ -11,7 +11,7 @@ from functools import partial
 from aiohttp import web
 from aiohttp.http import HttpProcessingError
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused

@@ -14,7 +14,7 @@ from tallymq.proto.broker_logic.validation import WAIT_MS_MAX
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.lifecycle import deadline
-from tallymq.service.core.time_slices import SharedTimeSlice
+from tallymq.service.core.shares.time_slices import SharedTimeSlice
 from tallymq.service.fronts.http.admin import ADMIN_ROUTES
 from tallymq.service.fronts.http.admission import Admission, is_large, register
 from tallymq.service.fronts.http.console.mount import Console

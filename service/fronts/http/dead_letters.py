@@ -9,7 +9,7 @@ from typing import Any
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.dead_letters import PLACE, REPLY_BYTES_MAX, AnyRequest, Place
 from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 
 PAGES_MAX = 64

@@ -8,7 +8,7 @@ from typing import Any
 
 from aiohttp import web
 
-from tallymq.service.core.time_slices import answer_of
+from tallymq.service.core.shares.time_slices import answer_of
 from tallymq.service.observability.metrics import CONTENT_TYPE
 
 PAGE_PATHS = ("/metrics", "/health")

@@ -14,7 +14,7 @@ from yarl import URL
 
 from tallymq.service.config.settings import Address
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.retries import Repeat
+from tallymq.service.core.operations.retries import Repeat
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.fronts.http.admission import Admission, is_large
 from tallymq.service.fronts.http.api import ROUTES, path_pattern

@@ -14,10 +14,10 @@ import msgspec
 from aiohttp import web
 from msgspec import Meta, Struct
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.retries import for_call
+from tallymq.service.core.operations.retries import for_call
 from tallymq.service.fronts.http.json_text import is_json_type, media_type, parse_json, with_valid_text
 from tallymq.service.fronts.http.problems import malformed
 
@@ -72,7 +72,7 @@ class Route:
     message_types: tuple[str, ...] = ()
     """The media types of replies that are messages themselves, for which 204 means that none arrived."""
     call: str = ""
-    """The gRPC call that it stands for, as `core.retries` names it. Empty if a repeat is always harmless."""
+    """The gRPC call that it stands for, as `core.operations.retries` names it. Empty if a repeat is always harmless."""
 
     @property
     def path_names(self) -> list[str]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.decoding import ranges_of
 from tallymq.proto.broker_logic.encoding import lease_reply
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
 
 LeaseRequest = (

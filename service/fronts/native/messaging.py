@@ -8,9 +8,9 @@ from functools import partial
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic import broadcast, decoding, encoding
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.api import AnyBroker, Core
-from tallymq.service.core.policy import tenant_of
 from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.routing import ROUTE_TOPICS_MAX
 from tallymq.service.core.shares.byte_window import ByteWindow

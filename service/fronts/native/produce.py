@@ -14,13 +14,13 @@ from google.protobuf.message import Message
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.decoding import decisions_of, frame_of, half_frame_of
 from tallymq.proto.broker_logic.encoding import decide_reply, prepare_reply, publish_reply, to_message
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import AnyBroker
 from tallymq.service.core.errors import Error, Refused, from_exception
+from tallymq.service.core.operations.retries import Repeat
 from tallymq.service.core.overload.read_pause import ReadPause
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.quotas.connections import Connection
-from tallymq.service.core.retries import Repeat
 from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.core.shares.turns import Turns
 from tallymq.service.core.tasks import Tasks

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tallymq.proto import messaging_pb2
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks

@@ -9,7 +9,7 @@ from tallymq.proto.broker_logic.decoding import answer_of
 from tallymq.proto.broker_logic.encoding import check_message
 from tallymq.proto.broker_logic.model import SessionOptions
 from tallymq.proto.broker_logic.validation import check_heartbeat
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import AnyBroker
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks

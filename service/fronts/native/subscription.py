@@ -16,7 +16,7 @@ from tallymq.proto.broker_logic.encoding import delivery_message, to_message
 from tallymq.proto.broker_logic.handler_conflicts import Handler, HandlerConflict, conflict_message, handler_of
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import RANGES_MAX, check_heartbeat
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import AnyBroker, AnySubscription
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.tasks import Tasks

@@ -16,14 +16,14 @@ from google.protobuf.message import Message
 
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.credentials import AUTHORIZATION_KEY, KEY_ID
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Signature, certified_principal
 from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.operations.retries import for_call
 from tallymq.service.core.quotas.connections import Connection
-from tallymq.service.core.retries import for_call
-from tallymq.service.core.time_slices import SharedTimeSlice
+from tallymq.service.core.shares.time_slices import SharedTimeSlice
 from tallymq.service.core.transactions.sessions import unless_stalled
 from tallymq.service.fronts.grpc.calls import SMALL_REQUEST_BYTES, GenericHandler, Writer, caller_of, serialize
 from tallymq.service.fronts.grpc.fields import REQUEST_BYTES_MAX, decode

@@ -12,9 +12,9 @@ from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.rocketmq_properties import ID
 from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN, RECORDS_MAX, check_items
 from tallymq.service.core.api import Core
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.reserved_decisions import Verdict
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.fronts.rocketmq.calls import Call
 from tallymq.service.fronts.rocketmq.messages import CHECK_MARK, MESSAGE_ID, decoded, milliseconds
 from tallymq.service.fronts.rocketmq.status import OK, Rejected

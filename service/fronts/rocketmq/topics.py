@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused

@@ -9,7 +9,7 @@ from msgspec.structs import asdict
 from tallymq.proto import broker_pb2
 from tallymq.proto.broker_logic.validation import check_heartbeat, check_items
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, TransactionCheck, fields_of
 from tallymq.service.core.transactions.sessions import unless_stalled

@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.core import watching
 from tallymq.service.core.admin.groups.handlers import find_group
+from tallymq.service.core.queries import watching
 from tallymq.txn.model.commands import Decide, Decision, PutGroup
 from tallymq.txn.queries import lookup
 from tests.service.core.transactions.test_checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction

@@ -7,7 +7,7 @@ from tallymq.proto import admin_pb2
 from tallymq.service.controllers import tombstones
 from tallymq.service.core.consume.groups import copy_to_shard, is_unknown_to_metadata
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.topic_groups import groups_of
+from tallymq.service.core.queries.topic_groups import groups_of
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.commands import (
     CreateTopic,

@@ -12,7 +12,7 @@ from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Fram
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import load
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.observability.metrics import Metrics

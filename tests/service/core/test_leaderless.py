@@ -15,7 +15,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.controllers.removal import POLL_MS
 from tallymq.service.core import leaderless
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.topics import shard_loads
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.core.alarm import RETRY_MS

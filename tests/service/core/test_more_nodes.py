@@ -15,7 +15,7 @@ from tallymq.raftlog.membership import Place, initial_configuration
 from tallymq.raftlog.node.placement import NodePlace
 from tallymq.raftlog.storage.data_directory import PARTIAL_REPLICATION_FORMAT_VERSION
 from tallymq.service.core import leaderless
-from tallymq.service.core.topology import places_of
+from tallymq.service.core.admin.cluster.topology import places_of
 from tallymq.txn.model import commands
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, NodeStage, OperationStage
 from tallymq.txn.model.versions import machine_version

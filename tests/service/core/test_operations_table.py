@@ -28,7 +28,7 @@ from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.proto.broker_logic.search import Search
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.broker_logic.trace import Trace
-from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal
+from tallymq.service.core.access.authorizer import UNRESOLVED, Action, Authorizer, Principal
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.clients.registry import ConnectionFilter

@@ -15,7 +15,7 @@ from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, PARTIAL_REPLI
 from tallymq.service.auth.tokens import Token
 from tallymq.service.controllers import placement
 from tallymq.service.core import leaderless
-from tallymq.service.core.replica_queries import Members
+from tallymq.service.core.queries.replica_queries import Members
 from tallymq.txn.model import commands
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, NodeStage, OperationStage
 from tallymq.txn.queries import lookup

@@ -9,7 +9,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import relay_pb2
 from tallymq.service.controllers.balancing import relay_target
 from tallymq.service.controllers.placement import joined_members
-from tallymq.service.core.time_slices import answer_of
+from tallymq.service.core.shares.time_slices import answer_of
 from tallymq.txn.queries import lookup
 from tests.service.bootstrapped import connect, until, view
 from tests.service.running import error_info, running

@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from tallymq.proto.broker_logic.model import Frame
-from tallymq.service.core.access import Action, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Principal, Resource
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
@@ -16,8 +16,8 @@ from tallymq.txn.model.mirror import Mirror
 from tallymq.txn.model.types import MACHINE_VERSION_12, Identity
 from tallymq.txn.model.webhook import NO_SECRET, Webhook
 from tallymq.txn.queries.cross_shard import recorded_version
+from tests.service.core.access.test_access import ROOT, grants, open_node, secured  # noqa: F401
 from tests.service.core.audit.test_recording import flushed
-from tests.service.core.test_access import ROOT, grants, open_node, secured  # noqa: F401
 from tests.service.core.test_broker import batches
 from tests.support.waiting import until
 

@@ -16,7 +16,7 @@ from tallymq.proto.broker_logic.batches import FRAME_HEADERS_MAX, HEADERS_MAX, c
 from tallymq.proto.broker_logic.decoding import batches_of
 from tallymq.proto.broker_logic.model import EncodedBatch
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.time_slices import ITERATION_BYTES_MAX, Pace
+from tallymq.service.core.shares.time_slices import ITERATION_BYTES_MAX, Pace
 from tallymq.service.core.transactions import sessions
 from tallymq.service.fronts.grpc import calls, fields
 from tests.service.bad_requests import field

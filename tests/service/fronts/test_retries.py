@@ -16,7 +16,7 @@ from tallymq.proto.refusals import Error
 from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding import router
-from tallymq.service.core.retries import REPEATS, Repeat, for_call
+from tallymq.service.core.operations.retries import REPEATS, Repeat, for_call
 from tallymq.service.core.simple.errors import without_frames
 from tallymq.service.fronts.http.api import ROUTES
 from tallymq.service.fronts.rocketmq.status import status_of

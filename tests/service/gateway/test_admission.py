@@ -11,7 +11,7 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tallymq.raftlog.transport.acceptor import HANDSHAKES_MAX
 from tallymq.service.config.loading import load
 from tallymq.service.config.settings import SettingsError
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.gateway.admission import Admission, GatewayRejected
 from tallymq.service.gateway.link import PLAIN_METHOD, SERVICE

@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.gateway.bounds import check_arguments

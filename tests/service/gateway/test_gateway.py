@@ -9,7 +9,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from tallymq.proto import admin_pb2
 from tallymq.proto import messaging_pb2 as pb
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.server import gateway as gateway_module
 from tests.service.fronts.http.client import Http
 from tests.service.gateway.linked import linked, unstarted

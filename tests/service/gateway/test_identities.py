@@ -4,7 +4,7 @@ import grpc
 import pytest
 
 from tallymq.proto import messaging_pb2
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.gateway.admission import ClientRules
 from tallymq.service.gateway.identities import accepted
 from tests.service.core.identity.support import Users

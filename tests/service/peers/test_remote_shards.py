@@ -16,10 +16,10 @@ from tallymq.proto.broker_logic.groups import initial_position
 from tallymq.proto.refusals import Error
 from tallymq.raftlog.node.shard import LeaderHint
 from tallymq.raftlog.transport.framing import SERVICE_BYTES_MAX
-from tallymq.service.core import replica_queries, transaction_queries
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.replica_queries import Members
-from tallymq.service.core.watching import wait_until
+from tallymq.service.core.queries import replica_queries, transaction_queries
+from tallymq.service.core.queries.replica_queries import Members
+from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.peers import remote_shards
 from tallymq.service.peers import rpc as asking
 from tallymq.service.server import wiring

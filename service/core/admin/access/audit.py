@@ -13,10 +13,10 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.policy import tenant_of
 from tallymq.txn.metadata import audit, deletions
 from tallymq.txn.model.audit import AuditRecord
 from tallymq.txn.model.draft import reading

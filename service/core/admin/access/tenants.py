@@ -8,12 +8,12 @@ from itertools import chain
 
 from tallymq.proto.broker_logic.quotas import TOPICS_MAX, Account, check_quotas, subject_of_tenant
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.policy import MQTT_TOPIC
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, from_outcome
-from tallymq.service.core.policy import MQTT_TOPIC
+from tallymq.service.core.queries.replica_queries import group_pages
 from tallymq.service.core.quotas.accounts import Accounts
-from tallymq.service.core.replica_queries import group_pages
 from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.txn.metadata import mirror, webhook
 from tallymq.txn.metadata.tenant import defaults, tenant_subject

@@ -20,14 +20,14 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.core.access import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.mqtt_grants import CLIENT_ID, Filters, check_pattern, expand
+from tallymq.service.core.access.policy import MQTT_TOPIC, Kind, tenant_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
-from tallymq.service.core.mqtt_grants import CLIENT_ID, Filters, check_pattern, expand
-from tallymq.service.core.policy import MQTT_TOPIC, Kind, tenant_of
+from tallymq.service.core.queries.watching import poll_until
 from tallymq.service.core.upgrade import enable_version, require_version
-from tallymq.service.core.watching import poll_until
 from tallymq.txn.metadata import owners, webhook
 from tallymq.txn.metadata.access import GRANTS_MAX
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState

@@ -1,1 +1,4 @@
-"""The cluster: `nodes`, `monitoring`, changes of `membership` with their `plans`, `scaling` and `joining`."""
+"""The cluster: `nodes`, `monitoring`, changes of `membership` with their `plans`, `scaling` and `joining`.
+
+`topology` has the rules of replica placement, which the controllers use too.
+"""

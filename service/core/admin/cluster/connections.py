@@ -10,12 +10,12 @@ from typing import Any, Protocol
 from msgspec.structs import astuple, replace
 
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_range, check_text
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.clients.registry import ClientConnection, Clients, ConnectionFilter
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.policy import tenant_of
 
 LIMIT_DEFAULT = 100
 TEXT_BYTES_MAX = 512

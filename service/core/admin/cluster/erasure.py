@@ -17,12 +17,12 @@ from typing import Any, Protocol
 
 from tallymq.proto.broker_logic.validation import check_text
 from tallymq.raftlog.maintenance.erasure import ErasureStatus
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import group_pages_of, has_group_remnants
+from tallymq.service.core.queries.replica_queries import group_pages_of, has_group_remnants
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_15

@@ -15,15 +15,15 @@ from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
 from tallymq.service.config.addresses import is_host_name, is_ip, is_loopback, is_wildcard
 from tallymq.service.config.settings import AGREED, Address, ServerSettings
 from tallymq.service.config.values import parse_address
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.admin.cluster.membership import check_applies
 from tallymq.service.core.admin.cluster.nodes import NodeStatus, node_statuses
+from tallymq.service.core.admin.cluster.topology import MEMBERS, names_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import HEALTHY
-from tallymq.service.core.replica_queries import members
-from tallymq.service.core.topology import MEMBERS, names_of
+from tallymq.service.core.queries.replica_queries import members
 from tallymq.txn.metadata.operation import RECORDS_MAX as OPERATIONS_KEPT
 from tallymq.txn.model.commands import Join
 from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_12, NodeStage

@@ -30,16 +30,22 @@ from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
 from tallymq.service.auth.join_identity import JoinIdentity
 from tallymq.service.auth.tokens import SECRET_BYTES, Token
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.cluster import plans
 from tallymq.service.core.admin.cluster.plans import Replicas, Step, StepKind
+from tallymq.service.core.admin.cluster.topology import (
+    declared_nodes_max,
+    members_of,
+    next_layout,
+    places_of,
+    reachable_nodes,
+)
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import about_to_change
 from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
-from tallymq.service.core.replica_queries import Members, members
-from tallymq.service.core.topology import declared_nodes_max, members_of, next_layout, places_of, reachable_nodes
+from tallymq.service.core.queries.replica_queries import Members, members
 from tallymq.service.core.upgrade import is_supported, require_support, require_version
 from tallymq.txn import machine
 from tallymq.txn.model import outcomes

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from tallymq.proto.broker_logic.validation import check_range
 from tallymq.raftlog.storage.disk import total_bytes
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 
 INTERVAL_MS = 10_000
 SAMPLES_MAX = 360

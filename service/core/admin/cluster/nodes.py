@@ -21,15 +21,15 @@ from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.admin.cluster.largest_topics import LargestTopics, TopicSpace
+from tallymq.service.core.admin.cluster.topology import reachable_nodes
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
-from tallymq.service.core.replica_queries import count_dead_letters
-from tallymq.service.core.topology import reachable_nodes
+from tallymq.service.core.queries.replica_queries import count_dead_letters
 from tallymq.service.version import VERSION
 from tallymq.txn.model.access import AuthMode
 from tallymq.txn.model.answers import NodeInfo

@@ -15,16 +15,16 @@ from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.added_shards import first_entry
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN, NodePlace
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.cluster import plans
 from tallymq.service.core.admin.cluster.membership import check_applies, replicas_of
 from tallymq.service.core.admin.cluster.plans import Replicas, Step
+from tallymq.service.core.admin.cluster.topology import members_of, next_layout, places_of, reachable_nodes
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.replica_queries import members
-from tallymq.service.core.topology import members_of, next_layout, places_of, reachable_nodes
+from tallymq.service.core.queries.replica_queries import members
+from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.upgrade import require_support, require_version
-from tallymq.service.core.watching import wait_until
 from tallymq.txn.model.commands import PutLayout
 from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.queries import lookup

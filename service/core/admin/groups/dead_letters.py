@@ -8,15 +8,15 @@ from itertools import compress
 
 from tallymq.proto.broker_logic.dead_letters import Handled, Listed, Page, Selection, check_selection
 from tallymq.proto.broker_logic.overtaking import Check
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import time_left_s
-from tallymq.service.core.replica_queries import group_record
+from tallymq.service.core.queries.replica_queries import group_record
+from tallymq.service.core.queries.watching import catch_up_with_leader, has_follower
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_support, require_version
-from tallymq.service.core.watching import catch_up_with_leader, has_follower
 from tallymq.txn.model.answers import DeadLetterInfo, TopicInfo
 from tallymq.txn.model.outcomes import DeadLettersRemoved
 from tallymq.txn.model.types import MACHINE_VERSION_14

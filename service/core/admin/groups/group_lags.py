@@ -17,7 +17,7 @@ from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup, Unpr
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.replica_queries import group_lags, group_watermarks, shards_of, topic_queues
+from tallymq.service.core.queries.replica_queries import group_lags, group_watermarks, shards_of, topic_queues
 from tallymq.service.observability.logs import LogThrottle
 from tallymq.txn.model.answers import GroupQueueInfo, QueueInfo, TopicInfo
 from tallymq.txn.queries import lookup

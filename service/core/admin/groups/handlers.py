@@ -33,7 +33,7 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.groups.dead_letters import check_deadline_s, check_overtaken, current_replicas
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.cluster import Cluster
@@ -44,7 +44,7 @@ from tallymq.service.core.consume.groups import put_group as to_command
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.leaderless import ELECTION_WAIT_MS
-from tallymq.service.core.replica_queries import (
+from tallymq.service.core.queries.replica_queries import (
     dead_letters,
     group_record,
     has_group_remnants,
@@ -52,9 +52,9 @@ from tallymq.service.core.replica_queries import (
     shards_of,
     topic_queues,
 )
+from tallymq.service.core.queries.watching import catch_up_followers, poll_until, wait_until
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.core.upgrade import enable_version, require_version
-from tallymq.service.core.watching import catch_up_followers, poll_until, wait_until
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import DeadLetterInfo, GroupInfo, GroupQueueInfo, GroupRecord, QueueInfo, TopicInfo
 from tallymq.txn.model.commands import DeleteGroup, DropDeadLetters, PutGroup, PutTopicPolicy, UpdateGroup

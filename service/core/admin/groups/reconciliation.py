@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.reconciliation import Redelivery, Scan, Scanned, Scanner, check_scan, redeliver_command
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.upgrade import is_supported, require_version

@@ -9,16 +9,16 @@ from msgspec.structs import asdict
 
 from tallymq.proto.broker_logic.resets import ResetRequest, ResetResult, begin_command, check_reset, queues_to_reset
 from tallymq.proto.broker_logic.search import Found, Search, check_search, scan
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.groups.handlers import find_group
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import reset_plans
+from tallymq.service.core.queries.replica_queries import reset_plans
+from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.shares.pools import Pools
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_support, require_version
-from tallymq.service.core.watching import wait_until
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
 from tallymq.txn.model.types import Reset
 from tallymq.txn.queries import resets

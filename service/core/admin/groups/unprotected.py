@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from heapq import nsmallest
 
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.replica_queries import group_pages
+from tallymq.service.core.queries.replica_queries import group_pages
 from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.answers import GroupInfo
 

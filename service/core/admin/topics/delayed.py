@@ -7,14 +7,14 @@ from typing import Any
 
 from tallymq.proto.broker_logic.delayed import DelayedPage, check_listing, page_of
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_id
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import shards_of
+from tallymq.service.core.queries.replica_queries import shards_of
+from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import require_support, require_version
-from tallymq.service.core.watching import wait_until
 from tallymq.txn.messages import cancellation, delayed_index
 from tallymq.txn.model.answers import DelayedInfo
 from tallymq.txn.model.commands import CancelDelayed

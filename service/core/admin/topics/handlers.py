@@ -27,19 +27,31 @@ from tallymq.proto.broker_logic.validation import (
     check_range,
     check_text,
 )
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.topics.shard_loads import ShardLoads
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import deliveries_of
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.lifecycle import Draining
-from tallymq.service.core.replica_queries import deletion_progress, has_all_queues, shards_of, topic_queues, topic_sizes
+from tallymq.service.core.queries.replica_queries import (
+    deletion_progress,
+    has_all_queues,
+    shards_of,
+    topic_queues,
+    topic_sizes,
+)
+from tallymq.service.core.queries.topic_groups import groups_of, holders_of_retention
+from tallymq.service.core.queries.watching import (
+    catch_up_followers,
+    catch_up_with_leader,
+    has_follower,
+    poll_until,
+    wait_until,
+)
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.topic_groups import groups_of, holders_of_retention
 from tallymq.service.core.upgrade import require_version
-from tallymq.service.core.watching import catch_up_followers, catch_up_with_leader, has_follower, poll_until, wait_until
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.metadata.topic import updated
 from tallymq.txn.model.answers import QueueInfo, TopicInfo

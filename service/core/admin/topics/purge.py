@@ -6,7 +6,7 @@ import asyncio
 from functools import partial
 
 from tallymq.proto.broker_logic.purges import Purge, Purger, check_purge
-from tallymq.service.core.access import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Authorizer, Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.upgrade import require_support, require_version

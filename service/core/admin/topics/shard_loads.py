@@ -8,8 +8,8 @@ from collections.abc import Iterable
 
 from tallymq.service.core import leaderless
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.replica_queries import topic_pages
-from tallymq.service.core.watching import poll_until
+from tallymq.service.core.queries.replica_queries import topic_pages
+from tallymq.service.core.queries.watching import poll_until
 
 ELECTION_S_MAX = 2.0
 

@@ -7,12 +7,12 @@ from functools import cache, partial
 
 from tallymq.proto.broker_logic.trace import Trace, Tracer, check_trace
 from tallymq.proto.broker_logic.validation import check_name
-from tallymq.service.core.access import UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.policy import Kind
 from tallymq.service.core.admin.groups.replay import SCANS_MAX
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard, read_if_kept
-from tallymq.service.core.policy import Kind
 from tallymq.service.core.shares.pools import Pools
 
 

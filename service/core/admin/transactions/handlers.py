@@ -20,17 +20,17 @@ from tallymq.proto.broker_logic.reserved_groups import check_producer_group
 from tallymq.proto.broker_logic.validation import LIMIT_DEFAULT, LIMIT_MAX, check_id, check_range, check_text
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.slices import cut, positions_of
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.transactions.key_search import find_in_doubt
 from tallymq.service.core.admin.transactions.timeline import Event, coordinator_id, timeline
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import concerns
 from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import Shard, read_if_kept
+from tallymq.service.core.queries.transaction_queries import decisions_of, halves_of, has_message, totals
+from tallymq.service.core.queries.watching import catch_up_with_leader
 from tallymq.service.core.tasks import Tasks
-from tallymq.service.core.transaction_queries import decisions_of, halves_of, has_message, totals
 from tallymq.service.core.transactions.checks import Checks
-from tallymq.service.core.watching import catch_up_with_leader
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model.answers import HalfInfo
 from tallymq.txn.model.bits import of

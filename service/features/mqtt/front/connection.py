@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, ExitStack, suppress
 
 import structlog
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused, from_exception
 from tallymq.service.core.identity.authenticator import Caller, is_access_key
 from tallymq.service.core.tasks import Tasks

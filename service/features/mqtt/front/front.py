@@ -12,7 +12,7 @@ import structlog
 from aiohttp import web
 
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused

@@ -7,8 +7,8 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from tallymq.service.core.access import Principal
-from tallymq.service.core.policy import tenant_of
+from tallymq.service.core.access.authorizer import Principal
+from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.features.remoting.front.client import Client
 from tallymq.service.features.remoting.front.codes import Rejected, Reply
 from tallymq.service.features.remoting.front.frames import GO

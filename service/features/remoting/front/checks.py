@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX
 from tallymq.proto.broker_logic.rocketmq_properties import ID
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.model import TransactionCheck

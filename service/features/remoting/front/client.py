@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from typing import Any, NamedTuple, Protocol
 
 from tallymq.service.config.settings import Address
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.features.remoting.front.codes import Code

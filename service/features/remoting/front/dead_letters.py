@@ -9,7 +9,7 @@ import structlog
 import xxhash
 
 from tallymq.proto.broker_logic.rocketmq_properties import DEAD_ATTEMPTS, DEAD_TOPIC, ID
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple.compression import decompressed

@@ -7,7 +7,7 @@ import secrets
 from contextvars import Context
 from functools import partial
 
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import Tasks

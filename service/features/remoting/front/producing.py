@@ -13,9 +13,9 @@ from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX
 from tallymq.proto.broker_logic.validation import CHECK_AFTER_MS_MAX, CHECK_AFTER_MS_MIN
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.reserved_decisions import Verdict
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
 from tallymq.service.features.remoting.front.call import Answer, Call
 from tallymq.service.features.remoting.front.checks import Checks
 from tallymq.service.features.remoting.front.codes import Code, Rejected, Reply

@@ -8,10 +8,10 @@ from typing import NamedTuple
 import structlog
 
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
-from tallymq.service.core.retries import for_call
+from tallymq.service.core.operations.retries import for_call
 from tallymq.service.core.shares.pool import TenantShares
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.features.remoting import ADVERTISE, LISTEN_VIP, RETRIES_OVERTAKE

@@ -6,7 +6,7 @@ import base64
 from collections.abc import Mapping
 
 from tallymq.proto.credentials import KEY_ID
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller, Signature, certified_principal

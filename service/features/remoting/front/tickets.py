@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from tallymq.proto.broker_logic.model import Handle
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.bounded import Bounded
 from tallymq.service.core.messaging import Messaging

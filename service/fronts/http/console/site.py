@@ -19,7 +19,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, clipped, from_exception
 from tallymq.service.core.identity.authenticator import protects_secrets
 from tallymq.service.core.lifecycle import deadline
-from tallymq.service.core.retries import Repeat
+from tallymq.service.core.operations.retries import Repeat
 from tallymq.service.fronts.http.console import rendering
 from tallymq.service.fronts.http.console.pages import NAVIGATION, ROUTES
 from tallymq.service.fronts.http.console.sessions import Sessions

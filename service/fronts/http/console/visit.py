@@ -8,8 +8,8 @@ from typing import Any, Literal, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
 from tallymq.proto.parsing import ParseError
-from tallymq.service.core import policy
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access import policy
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access.users import AuthStatus
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused

@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.raftlog.errors import DiskFull
-from tallymq.service.core import replica_queries
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.cluster import nodes as admin_nodes
+from tallymq.service.core.queries import replica_queries
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup

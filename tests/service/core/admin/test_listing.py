@@ -8,8 +8,8 @@ from collections import Counter
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.core import transaction_queries
 from tallymq.service.core.admin.transactions import handlers as transactions
+from tallymq.service.core.queries import transaction_queries
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks

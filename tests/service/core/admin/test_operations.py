@@ -15,7 +15,7 @@ from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import ChangeRejection
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.service.auth import tokens
-from tallymq.service.core.access import CLUSTER, Action, Authorizer, Principal
+from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.service.server.node import now_ms

@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.fronts.grpc import calls
 from tallymq.service.fronts.native.subscription import SubscribeStream
 from tallymq.txn.model.commands import Command, CreateTopic, PutGroup

@@ -8,7 +8,7 @@ import pytest
 from tallymq.proto import admin_pb2
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic.model import ConsumerOptions
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.txn.model.commands import UpdateGroup

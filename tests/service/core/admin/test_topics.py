@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.controllers import reconcile
-from tallymq.service.core import watching
+from tallymq.service.core.queries import watching
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model.answers import QueueInfo, TopicInfo
 from tallymq.txn.model.commands import (

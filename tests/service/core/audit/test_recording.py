@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.messaging_pb2 import ClaimFilterRequest
 from tallymq.raftlog.errors import Overloaded
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access import audit as listing
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.audit import denials, outbox

@@ -11,7 +11,7 @@ import pytest
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.proto.broker_logic.validation import LEASE_BYTES_MAX
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.unsent import Unsent
 from tallymq.service.core.quotas.connections import Connection

@@ -9,7 +9,7 @@ import pytest
 from tallymq.proto import FORWARD_KEY
 from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.raftlog.errors import OutcomeUnknown
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.txn.model.commands import Lease

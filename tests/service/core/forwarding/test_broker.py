@@ -5,7 +5,7 @@ import pytest
 from tallymq.proto.broker_logic.model import EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 
 ALICE, BOB = Principal("alice"), Principal("bob")

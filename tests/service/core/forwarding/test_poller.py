@@ -6,7 +6,7 @@ import pytest
 
 from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame
 from tallymq.proto.messaging_pb2 import Record, RecordBatch
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume import watches as watches_module
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding import poller

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from tallymq.proto.refusals import Error
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding import router
 from tallymq.service.core.forwarding.router import Router

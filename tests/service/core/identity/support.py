@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tallymq.proto.access_keys import digest_of, generate_key
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant

@@ -9,7 +9,7 @@ import pytest
 from tallymq import AsyncTally
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tests.service.core.identity.support import Users
 from tests.service.gateway.linked import as_peer, linked
 from tests.service.running import SECONDS, batch, bodies, error_info, running

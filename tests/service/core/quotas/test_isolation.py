@@ -4,7 +4,7 @@ import pytest
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.topics import TopicChanges
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.txn.model.access import Grant

@@ -11,7 +11,7 @@ from tallymq.proto import admin_pb2
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic.model import EncodedBatch, HalfFrame
 from tallymq.service.controllers import quotas as exchange
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.quotas import charges, storage
 from tallymq.txn.model.commands import Decide, Decision, Prepare, StoreCopies

@@ -7,7 +7,7 @@ import aiohttp
 import grpc
 import pytest
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.api import Core
 from tests.service.core.identity.support import Users
 from tests.service.fronts.http.client import Http

@@ -13,7 +13,7 @@ from tallymq.proto import admin_pb2, broker_pb2, messaging_pb2
 from tallymq.proto.admin_pb2_grpc import AdminStub
 from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.clients import sockets
 from tallymq.service.core.clients.registry import Clients, ConnectionFilter
 from tallymq.service.core.shares.pool import Shares

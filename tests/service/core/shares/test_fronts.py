@@ -12,7 +12,7 @@ from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tallymq.service.config.loading import load
 from tallymq.service.config.settings import Address
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.consume.dead_letter_reads import DeadLetterReads
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.mqtt.front.reasons import Reason

@@ -15,7 +15,7 @@ from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import Handle
 from tallymq.proto.refusals import BY_NAME
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.server.node import now_ms

@@ -6,7 +6,7 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.broker import Broker
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple import checks as check_streams

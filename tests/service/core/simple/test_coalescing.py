@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from tallymq.proto.broker_logic.errors import Error, Refused
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.lifecycle import deadline, time_left_s
 from tallymq.service.core.simple import coalescing
 from tallymq.service.core.simple.coalescing import BATCH_CALLS_MAX, Coalescer

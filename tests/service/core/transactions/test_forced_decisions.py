@@ -10,7 +10,7 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model.commands import Command, Decide

@@ -11,7 +11,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.backup_records import decode_bodies
 from tallymq.raftlog.errors import DiskFull
 from tallymq.raftlog.storage.keys import state_key
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.backups import admin as use_cases
 from tallymq.txn.model.commands import Barrier

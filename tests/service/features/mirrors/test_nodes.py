@@ -9,7 +9,7 @@ from tallymq import AsyncTally
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import broker_pb2, messaging_pb2
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.mirrors import FEATURE, copier
 from tallymq.service.features.mirrors.model import Login

@@ -12,7 +12,7 @@ from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.refusals import Error
 from tallymq.service.config.settings import Address
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.mqtt import FEATURE, hub, keeper, leftovers, outbox, publisher

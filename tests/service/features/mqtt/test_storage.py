@@ -9,7 +9,7 @@ import pytest
 from tallymq import AsyncTally
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.service.controllers import quotas as exchange
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.features.mqtt import publisher, reservations
 from tallymq.service.features.mqtt.admin import MqttAdmin

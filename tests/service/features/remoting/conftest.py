@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tests.service.features.remoting.raw import Raw
 from tests.service.running import running
 from tests.support.operations import admin_of

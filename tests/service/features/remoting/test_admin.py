@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tests.service.features.remoting.raw import stored_in

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.txn.queries.transactions import Listed, listing
 from tests.service.features.remoting.test_producing import COMMIT, HALF, ROLLBACK, decide

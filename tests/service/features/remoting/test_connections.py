@@ -12,8 +12,8 @@ from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.auth.certificates import self_signed
 from tallymq.service.config.settings import SettingsError
 from tallymq.service.controllers import quotas as exchange
-from tallymq.service.core import access
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access import authorizer
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.clients.registry import ConnectionFilter
 from tallymq.service.core.identity import verifier
 from tallymq.service.features.remoting.front import connection
@@ -193,7 +193,7 @@ async def test_a_suspended_user_or_an_expired_key_is_refused_on_its_open_connect
     if is_suspended:
         await admin.access.suspend_user(SYSTEM, "shop")
     else:
-        for module in (access, verifier):
+        for module in (authorizer, verifier):
             monkeypatch.setattr(module, "time", SimpleNamespace(time=lambda: expires_s + 1))
     for denied in (
         client.call(Code.ROUTE, topic="orders"),

@@ -12,7 +12,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.resets import ResetRequest
 from tallymq.service.core import upgrade
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.remoting import members, model

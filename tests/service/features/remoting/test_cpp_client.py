@@ -3,7 +3,7 @@
 import json
 import struct
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tests.service.features.remoting.raw import stored_in
 

@@ -3,7 +3,7 @@
 import asyncio
 import json
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import BINARY
 from tallymq.txn.model.access import Grant

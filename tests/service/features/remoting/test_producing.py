@@ -11,7 +11,7 @@ import pytest
 import zstandard
 
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.remoting.front import tickets

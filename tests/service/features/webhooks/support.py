@@ -5,7 +5,7 @@ import json
 from contextlib import asynccontextmanager
 
 from tallymq.proto.broker_logic.groups import GroupSettings
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks.admin import WebhookSettings
 from tests.service.running import SECONDS, running

@@ -9,7 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from tallymq.service.config.settings import SettingsError
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.simple.model import Message

@@ -11,7 +11,7 @@ from aiohttp import web
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
 from tallymq import AsyncTally
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks import delivery
 from tallymq.txn.model.commands import Acknowledge, Lease, NegativeAcknowledge

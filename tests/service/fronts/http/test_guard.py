@@ -10,7 +10,7 @@ import pytest
 from tallymq.service.config.addresses import api_key, http_keys
 from tallymq.service.config.loading import load
 from tallymq.service.config.settings import SUPERVISOR_SECRET, SettingsError
-from tallymq.service.core.access import nodes_need_name
+from tallymq.service.core.access.authorizer import nodes_need_name
 from tallymq.service.fronts.http import front
 from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER
 from tests.service.fronts.http.client import Http, client_tls, http_node, tls_options

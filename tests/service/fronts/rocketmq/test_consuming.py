@@ -7,7 +7,7 @@ import pytest
 from tallymq import AsyncTally
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.proto.broker_logic.groups import GroupSettings
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.fronts.rocketmq.messages import milliseconds
 from tests.service.fronts.rocketmq.support import Client, handle_of, message, named
 from tests.support.waiting import until

@@ -10,7 +10,7 @@ import pytest
 
 from tallymq.proto import broker_pb2, messaging_pb2
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.fronts.rocketmq.messages import BODY_BYTES_MAX, PROPERTIES_MAX, timestamp
 from tallymq.service.fronts.rocketmq.service import NOT_SERVED

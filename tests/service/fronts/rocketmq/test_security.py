@@ -14,7 +14,7 @@ from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.auth.certificates import self_signed
 from tallymq.service.config.loading import load
 from tallymq.service.config.settings import SettingsError
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets, open_secrets
 from tallymq.txn.model.access import AccessKey, Grant

@@ -3,7 +3,7 @@
 import hashlib
 
 from tallymq.proto import admin_pb2 as pb
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.admin.access.users import AccessAdmin
 from tallymq.service.features.webhooks.assignment import Assigner
 from tallymq.service.features.webhooks.model import DISABLED, Status

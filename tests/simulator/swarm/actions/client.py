@@ -7,7 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from tallymq.proto import admin_pb2
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.fronts.admin.handlers import Admin

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.features.remoting import model as remoting
 from tallymq.service.features.remoting.operations import OPERATIONS
 from tallymq.service.features.remoting.queues import Queues

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.simple.model import Message
 from tallymq.txn.model import keys
 from tallymq.txn.queries import lookup, quotas

@@ -2,7 +2,7 @@
 
 from msgspec import msgpack
 
-from tallymq.service.core.access import SYSTEM, Principal
+from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.features.mqtt.model import Publication
 from tallymq.service.features.mqtt.operations import OPERATIONS
 from tallymq.service.features.mqtt.store import MqttStore, Will

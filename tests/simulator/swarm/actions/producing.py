@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from tallymq.proto.broker_logic.model import Frame, encode_id
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.simple.model import Message

@@ -5,15 +5,15 @@ from __future__ import annotations
 from tallymq.proto.broker_logic.topics import HOLDERS_MAX, RetentionHolder, holders_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import (
+from tallymq.service.core.queries.replica_queries import (
     forgotten_index,
     group_backlogs,
     retention_holders,
     shards_of,
     topic_groups,
 )
+from tallymq.service.core.queries.watching import catch_up_followers
 from tallymq.service.core.survey import ask_each
-from tallymq.service.core.watching import catch_up_followers
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries import lookup
 

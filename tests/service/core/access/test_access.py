@@ -17,13 +17,13 @@ from tallymq.proto.broker_logic.model import Frame, HalfFrame, Handle, SessionOp
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.proto.refusals import Error
 from tallymq.service.controllers import access as controller
-from tallymq.service.core import revocation
-from tallymq.service.core.access import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access import revocation
+from tallymq.service.core.access.authorizer import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.policy import Policy
 from tallymq.service.core.admin.transactions.handlers import TransactionFilter
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.messaging import Messaging
-from tallymq.service.core.policy import Policy
 from tallymq.service.core.simple.model import Message
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
@@ -343,7 +343,7 @@ async def test_a_revocation_ends_every_stream_and_long_poll(secured, monkeypatch
     elif cause == "suspension":
         await secured.access.suspend_user(ROOT, "ann")
     else:
-        monkeypatch.setattr("tallymq.service.core.access.time", type("Later", (), {"time": lambda: 1e12}))
+        monkeypatch.setattr("tallymq.service.core.access.authorizer.time", type("Later", (), {"time": lambda: 1e12}))
     async with asyncio.timeout(SECONDS / 2):
         errors = await asyncio.gather(*ending, return_exceptions=True)
     assert {error.name for error in errors} == {"PERMISSION_DENIED" if cause == "grant" else "UNAUTHENTICATED"}
@@ -366,7 +366,9 @@ async def test_unsent_messages_of_a_forwarded_stream_are_released_when_its_crede
         if cause == "key":
             await secured.access.delete_key(ROOT, "ann", caller.credential)
         else:
-            monkeypatch.setattr("tallymq.service.core.access.time", type("Later", (), {"time": lambda: 1e12}))
+            monkeypatch.setattr(
+                "tallymq.service.core.access.authorizer.time", type("Later", (), {"time": lambda: 1e12})
+            )
         assert (await opened.ended).name == "UNAUTHENTICATED"
     assert len(await secured.broker.fetch(other, OPTIONS, wait_ms=30_000)) == 1
 

@@ -13,8 +13,8 @@ from tallymq.proto.broker_logic.encoding import route_reply
 from tallymq.proto.broker_logic.model import Route
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.directory import Directory
+from tallymq.service.core.shares.time_slices import Pace
 from tallymq.service.core.tasks import Tasks, wait_up_to
-from tallymq.service.core.time_slices import Pace
 
 SPREAD_MS_EACH = 15
 """What each watcher adds to `RouteReply.spread_ms`. Work that all clients spread thus arrives at a constant rate."""

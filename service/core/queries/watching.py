@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
-from tallymq.service.core.replica_queries import applied_index
-from tallymq.service.core.time_slices import answer_of
+from tallymq.service.core.queries.replica_queries import applied_index
+from tallymq.service.core.shares.time_slices import answer_of
 
 WAIT_S_MAX = 30.0
 POLL_S = 0.02

@@ -16,7 +16,7 @@ from tallymq.proto.broker_logic.lag import unfinished_on
 from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
-from tallymq.service.core.time_slices import SLICE_S, TimeSlices
+from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.upgrade import is_supported
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.metadata import access

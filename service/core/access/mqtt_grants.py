@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from tallymq.service.core.access.policy import JWT_PREFIX
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.policy import JWT_PREFIX
 from tallymq.txn.metadata.tenant import tenant_subject
 from tallymq.txn.model.access import Grant
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.join_identity import join_identity
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access import Authorizer
+from tallymq.service.core.access.authorizer import Authorizer
 from tallymq.service.core.admin.access.audit import AuditAdmin
 from tallymq.service.core.admin.access.tenants import TenantAdmin
 from tallymq.service.core.admin.access.users import AccessAdmin

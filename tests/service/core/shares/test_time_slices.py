@@ -14,10 +14,11 @@ from tallymq.proto import admin_pb2, relay_pb2
 from tallymq.proto import messaging_pb2 as M  # noqa: N812
 from tallymq.service.controllers import reconcile
 from tallymq.service.controllers.retention import ShardRetention
-from tallymq.service.core import replica_queries, time_slices
 from tallymq.service.core.admin.groups import group_lags
 from tallymq.service.core.admin.topics import handlers as topics
 from tallymq.service.core.consume import delivery, member
+from tallymq.service.core.queries import replica_queries
+from tallymq.service.core.shares import time_slices
 from tallymq.service.fronts.grpc import calls
 from tallymq.txn.maintenance import trimming
 from tallymq.txn.model import keys

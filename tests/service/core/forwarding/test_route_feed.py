@@ -8,9 +8,10 @@ import pytest
 
 from tallymq.proto import messaging_pb2 as pb
 from tallymq.proto.broker_logic.model import NodeAddress
-from tallymq.service.core import revocation, route_feed
-from tallymq.service.core.access import Principal
+from tallymq.service.core.access import revocation
+from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.forwarding import route_feed
 from tallymq.service.core.shares import turns
 from tallymq.service.fronts.grpc.calls import Calls
 from tallymq.service.server import node as node_module

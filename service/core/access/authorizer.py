@@ -11,9 +11,9 @@ import structlog
 from tallymq.proto.broker_logic.reserved_groups import REMOTING_SUFFIX, topic_of_reserved
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
+from tallymq.service.core.access.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource
+from tallymq.service.core.access.revocation import OpenCalls
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.policy import CLUSTER, PERMISSIONS, UNRESOLVED, Action, Kind, Policy, Resource
-from tallymq.service.core.revocation import OpenCalls
 from tallymq.service.core.signals import Signal
 from tallymq.txn.metadata import access, deletions
 from tallymq.txn.metadata.tenant import tenant_subject
@@ -24,7 +24,7 @@ from tallymq.txn.model.types import View
 
 __all__ = ["CLUSTER", "SYSTEM", "UNRESOLVED", "Action", "Authorizer", "Principal", "Resource"]
 
-log = structlog.get_logger("tallymq.service.core.access")
+log = structlog.get_logger("tallymq.service.core.access.authorizer")
 
 
 class Principal(NamedTuple):

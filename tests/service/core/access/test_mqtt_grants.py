@@ -2,10 +2,10 @@
 
 import pytest
 
-from tallymq.service.core.access import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
+from tallymq.service.core.access.mqtt_grants import Filters, check_pattern
+from tallymq.service.core.access.policy import Policy
 from tallymq.service.core.errors import Refused
-from tallymq.service.core.mqtt_grants import Filters, check_pattern
-from tallymq.service.core.policy import Policy
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
 
 
