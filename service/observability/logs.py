@@ -18,7 +18,7 @@ from typing import TextIO
 import structlog
 
 LINE_BYTES_MAX = 1 << 20
-"""A longer line from a child process is relayed in parts."""
+"""A longer line from a child process is written in parts."""
 THROTTLE_MS = 10_000
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
@@ -102,8 +102,8 @@ def _renderer(out: TextIO) -> structlog.typing.Processor:
     return structlog.processors.JSONRenderer()
 
 
-class Relay:
-    """Relays the logs of child processes to standard error, each line labelled with its process."""
+class LogMerger:
+    """Merges the logs of child processes into standard error, each line labelled with its process."""
 
     def __init__(self, stream: TextIO | None = None) -> None:
         out = stream or sys.stderr
@@ -111,7 +111,7 @@ class Relay:
         self._render = _renderer(out)
 
     async def pass_on(self, process: str, stream: asyncio.StreamReader) -> None:
-        """Relay a process's log until it ends."""
+        """Copy a process's log until it ends."""
         rest = b""
         while chunk := await stream.read(1 << 16):
             *lines, rest = (rest + chunk).split(b"\n")

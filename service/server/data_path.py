@@ -69,8 +69,8 @@ class DataPath:
         events.leadership.subscribe(self._leadership)
         events.shard_added.subscribe(self.checks.shards.add_shard)
         events.metadata_changed.subscribe(lambda _: self.pacing.metadata_changed(), self.consumers.metadata_changed)
-        events.peer_connected.subscribe(self.checks.relay.peer_connected)
-        events.peer_disconnected.subscribe(self.checks.relay.peer_disconnected)
+        events.peer_connected.subscribe(self.checks.forwarder.peer_connected)
+        events.peer_disconnected.subscribe(self.checks.forwarder.peer_disconnected)
 
     def _leadership(self, shard: int, is_leader: bool) -> None:
         self.consumers.watches.end_all()

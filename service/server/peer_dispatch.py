@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 from tallymq.proto import relay_pb2
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.rpc import Rpc
-from tallymq.service.core.transactions.relay import Relay
+from tallymq.service.core.transactions.check_forwarder import CheckForwarder
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
@@ -17,7 +17,7 @@ log = structlog.get_logger("tallymq.service.server.peer_dispatch")
 
 
 def dispatch_peer_message(
-    relay: Relay,
+    forwarder: CheckForwarder,
     resolution_rpc: ResolutionRpc,
     remote_shards: RemoteShards,
     rpc: Rpc,
@@ -25,7 +25,7 @@ def dispatch_peer_message(
     payload: bytes | memoryview,
 ) -> None:
     """Handle a peer's message. Invalid messages and those from a disconnected peer are dropped."""
-    if not relay.is_connected(node):
+    if not forwarder.is_connected(node):
         # State from this message would never be cleared until the peer reconnects.
         return
     try:
@@ -33,21 +33,25 @@ def dispatch_peer_message(
         if message.HasField("forwarded"):
             rpc.received(node, message.forwarded)
         else:
-            _dispatch(node, message, relay, resolution_rpc, remote_shards)
+            _dispatch(node, message, forwarder, resolution_rpc, remote_shards)
     except (DecodeError, Refused) as error:
         log.warning("invalid message from a peer", peer=node, error=str(error))
 
 
 def _dispatch(
-    node: str, message: relay_pb2.Relay, relay: Relay, resolution_rpc: ResolutionRpc, remote_shards: RemoteShards
+    node: str,
+    message: relay_pb2.Relay,
+    forwarder: CheckForwarder,
+    resolution_rpc: ResolutionRpc,
+    remote_shards: RemoteShards,
 ) -> None:
     match message.WhichOneof("what"):
         case "session_changes":
-            relay.announced(node, message.session_changes)
+            forwarder.announced(node, message.session_changes)
         case "question":
-            relay.on_request(node, message.question)
+            forwarder.on_request(node, message.question)
         case "reply":
-            relay.on_reply(node, message.reply)
+            forwarder.on_reply(node, message.reply)
         case "resolution_request":
             resolution_rpc.on_request(node, message.resolution_request)
         case "resolution_reply":

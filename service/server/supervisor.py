@@ -28,7 +28,7 @@ from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.fronts.http.proxy import Proxy
 from tallymq.service.fronts.listening import StartFailedError, refuse_unusable_address
-from tallymq.service.observability.logs import Relay
+from tallymq.service.observability.logs import LogMerger
 from tallymq.service.server.aggregation import PageAggregator
 from tallymq.service.server.fronts import FILES_PER_HTTP_REQUEST, api_line, http_requests_within
 from tallymq.service.server.local_cluster import environment, nodes_of, prepare
@@ -77,12 +77,12 @@ class RestartBackoff:
 class NodeProcess:
     """One node, across its restarts."""
 
-    def __init__(self, settings: ServerSettings, relay: Relay, secret: str = "") -> None:
+    def __init__(self, settings: ServerSettings, logs: LogMerger, secret: str = "") -> None:
         self.settings = settings
         self.starts = 0
         self.greeting = ""
         self.ready = asyncio.Event()
-        self._relay = relay
+        self._logs = logs
         self._environment = environment() | {SUPERVISOR_SECRET: secret}
         self._backoff = RestartBackoff()
         self._process: asyncio.subprocess.Process | None = None
@@ -155,7 +155,7 @@ class NodeProcess:
         self._idle.clear()
         if self._stop_requested.is_set():
             process.terminate()
-        await asyncio.gather(self._read_output(process.stdout), self._relay.pass_on(self.settings.node, process.stderr))
+        await asyncio.gather(self._read_output(process.stdout), self._logs.pass_on(self.settings.node, process.stderr))
         code = await process.wait()
         self._process, self._handles_hangups = None, False
         self._idle.set()
@@ -179,10 +179,10 @@ class Processes(Collector):
     """All nodes of this machine."""
 
     def __init__(self, nodes: Sequence[ServerSettings]) -> None:
-        relay = Relay()
+        logs = LogMerger()
         self.secret = secrets.token_hex(16)
         """Lets the nodes trust the principal that the supervisor names in an HTTP request."""
-        self.each = [NodeProcess(node, relay, self.secret) for node in nodes]
+        self.each = [NodeProcess(node, logs, self.secret) for node in nodes]
         self._keeping: list[asyncio.Future[None]] = []
 
     def start(self) -> None:

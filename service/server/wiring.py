@@ -93,7 +93,7 @@ class Parts:
         self.data = data = DataPath(cluster, settings, metrics, random, events)
         events.peer_connected.subscribe(rpc.connected, remote.peer_connected)
         events.peer_disconnected.subscribe(rpc.disconnected, remote.peer_disconnected)
-        events.peer_message.subscribe(partial(dispatch_peer_message, data.checks.relay, resolution, remote, rpc))
+        events.peer_message.subscribe(partial(dispatch_peer_message, data.checks.forwarder, resolution, remote, rpc))
         self.broker, self.core = broker, core = self._build_core(settings, metrics, random)
         self.gateways = GatewayAcceptor(settings, cluster, broker, reloader, core.clients.links)
         self.shards = ShardControllers(cluster, settings, core, Resolvers(cluster, resolution, random), events)
@@ -187,7 +187,7 @@ class Parts:
     def _connect_peers(self) -> None:
         for node in self.cluster.host.service_peers():
             self.rpc.connected(node)
-            self.data.checks.relay.peer_connected(node)
+            self.data.checks.forwarder.peer_connected(node)
 
     def _applied(self, shard: int, effects: Sequence[Effect]) -> None:
         """Dispatch the effects of an applied entry. Runs on the event loop and must be fast."""

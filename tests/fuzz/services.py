@@ -114,7 +114,7 @@ class _Node:
 
     async def begin(self) -> None:
         """Start every kind of request that the peer could respond to."""
-        self.checks.relay.peer_connected(PEER)
+        self.checks.forwarder.peer_connected(PEER)
         opened = relay_pb2.Opened(session=5, producer_group=GROUP, instance=INSTANCE, checks_max=64)
         self.receive(relay_pb2.Relay(session_changes=relay_pb2.SessionChanges(opened=[opened])).SerializeToString())
         party = self.checks.producers.next_ready((GROUP, ""))
@@ -134,7 +134,7 @@ class _Node:
 
     def receive(self, message: bytes) -> None:
         """Handle a message from the peer."""
-        dispatch_peer_message(self.checks.relay, self.rpc, self.remote_shards, self.forwarded, PEER, message)
+        dispatch_peer_message(self.checks.forwarder, self.rpc, self.remote_shards, self.forwarded, PEER, message)
 
     async def end(self) -> None:
         """Wait for all work that the message triggered, then close the service."""

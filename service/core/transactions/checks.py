@@ -19,8 +19,8 @@ from tallymq.service.core.alarm import PerShard
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.tasks import Tasks
+from tallymq.service.core.transactions.check_forwarder import CheckForwarder
 from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
-from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Session, Sessions, check_options
 from tallymq.service.core.transactions.shard_checks import ShardChecks
 from tallymq.service.core.upgrade import enable_in_order
@@ -48,7 +48,7 @@ class Checks:
     ) -> None:
         self.sessions = sessions
         self.producers = producers
-        self.relay = Relay(
+        self.forwarder = CheckForwarder(
             lambda node, payload: cluster.host.send_to_service(node, payload),
             sessions,
             producers,
@@ -71,7 +71,7 @@ class Checks:
     def stop(self) -> None:
         """Stop forwarding checks, and cancel the decisions that are being stored."""
         self._tasks.cancel()
-        self.relay.close()
+        self.forwarder.close()
 
     def due(self, shard: int, check_queue: CheckQueue, due_ms: int) -> None:
         """Note that a check of a shard becomes due at `due_ms`."""
@@ -91,13 +91,13 @@ class Checks:
         session.on_answer = lambda asked, commit, roll_back: self._answered(session, asked, commit, roll_back)
         session.on_end = self._ended
         self.producers.add(session)
-        self.relay.changed(session)
+        self.forwarder.changed(session)
         try:
             yield session
         finally:
             self.sessions.remove(session)
             self.producers.remove(session)
-            self.relay.changed(session)
+            self.forwarder.changed(session)
             session.close()
 
     def _opened(self, session: AnySession) -> None:

@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 
 from tallymq.raftlog.raft.rejoin import LOST
 from tallymq.raftlog.transport.failure_log import REPEATED_S, FailureLog
-from tallymq.service.observability.logs import Relay
+from tallymq.service.observability.logs import LogMerger
 from tallymq.service.observability.shard_events import LEADERLESS_SAMPLES, ShardEvents
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
@@ -42,7 +42,7 @@ async def test_a_full_disk_under_the_log_of_several_nodes_ends_none() -> None:
     said.feed_data(b'{"event": "ready"}\n' * 3)
     said.feed_eof()
     with on_full_disk() as full:
-        await Relay(full).pass_on("node-2", said)
+        await LogMerger(full).pass_on("node-2", said)
     assert said.at_eof()
 
 

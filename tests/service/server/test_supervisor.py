@@ -16,7 +16,7 @@ from tallymq.service.config.loading import load
 from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
-from tallymq.service.observability.logs import Relay
+from tallymq.service.observability.logs import LogMerger
 from tallymq.service.server import supervisor
 from tallymq.service.server.aggregation import PageAggregator
 from tallymq.service.server.local_cluster import nodes_of, prepare
@@ -36,7 +36,7 @@ def of_two(folder: Path, **more: str) -> ServerSettings:
 
 
 def one_of_two(folder: Path, said: io.StringIO) -> NodeProcess:
-    return NodeProcess(prepare(of_two(folder))[0], Relay(said))
+    return NodeProcess(prepare(of_two(folder))[0], LogMerger(said))
 
 
 @pytest.mark.parametrize("key", ["listen_peers", "listen_mqtt"])
@@ -67,7 +67,7 @@ def test_more_nodes_get_longer_to_start_before_the_wait_is_reported(
 
     async def greet(count: int) -> str:
         nodes = nodes_of(load(None, {}, {"data": str(tmp_path), "processes": str(count)}))
-        processes = [NodeProcess(node, Relay()) for node in nodes]
+        processes = [NodeProcess(node, LogMerger()) for node in nodes]
         for each in processes:
             asyncio.get_running_loop().call_later(15, each.ready.set)
         await supervisor._greet(processes)
@@ -107,7 +107,7 @@ async def test_each_line_of_a_log_says_its_node() -> None:
     said.feed_data(b'{"event": "ready", "node": "node-3"}\nTrace')
     said.feed_data(b"back\n\n[1]\nno end of line")
     said.feed_eof()
-    await Relay(out).pass_on("node-2", said)
+    await LogMerger(out).pass_on("node-2", said)
     event, *others = out.getvalue().splitlines()
     assert json.loads(event) == {"process": "node-2", "event": "ready", "node": "node-3"}
     assert others == ["node-2: Traceback", "node-2: [1]", "node-2: no end of line"]

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from tallymq.proto import frames_pb2, relay_pb2
+from tallymq.service.core.transactions.check_forwarder import CheckForwarder
 from tallymq.service.core.transactions.producers import WAITS_MAX, OpenCheck, Producers
-from tallymq.service.core.transactions.relay import Relay
 from tallymq.service.core.transactions.sessions import Session
 from tallymq.txn.model.commands import CheckSent
 from tests.service.core.transactions.test_check_times import DAY_MS, Clock
@@ -89,10 +89,10 @@ def half_a_minute_passes(node: Running) -> None:
     parts = node.node.parts.data.checks
     for session in [parts.sessions.get(number) for number in parts.sessions.numbers()]:
         waited(session, session._open)
-    waited(parts.relay, parts.relay._questions)
+    waited(parts.forwarder, parts.forwarder._questions)
 
 
-def waited(owner: Session | Relay, checks_open: dict[int, Any]) -> None:
+def waited(owner: Session | CheckForwarder, checks_open: dict[int, Any]) -> None:
     for number, check in list(checks_open.items()):
         check.timer.cancel()
         owner._timed_out(number)
@@ -225,14 +225,14 @@ async def test_unanswered_checks_use_bounded_memory(monkeypatch: pytest.MonkeyPa
 async def test_checks_forwarded_to_other_nodes_use_bounded_memory(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallymq.service.core.transactions.relay.LATE_MAX", 3)
+    monkeypatch.setattr("tallymq.service.core.transactions.check_forwarder.LATE_MAX", 3)
     OtherNode(instant).opens(session=5, instance=7)
-    relay = instant.node.parts.data.checks.relay
-    (session,) = relay._peers["node-2"].sessions.values()
+    forwarder = instant.node.parts.data.checks.forwarder
+    (session,) = forwarder._peers["node-2"].sessions.values()
     for index in range(5):
         assert session.ask(OpenCheck(0, index, 0, 7, 1, 1), CHECK)
-    waited(relay, relay._questions)
-    assert [question.asked.index for question in relay._late.values()] == [2, 3, 4]
+    waited(forwarder, forwarder._questions)
+    assert [question.asked.index for question in forwarder._late.values()] == [2, 3, 4]
     assert session.open == 0
 
 

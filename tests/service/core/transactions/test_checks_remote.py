@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tallymq.proto import admin_pb2, frames_pb2, relay_pb2
-from tallymq.service.core.transactions import relay
+from tallymq.service.core.transactions import check_forwarder
 from tallymq.service.server.node import now_ms
 from tallymq.txn.queries import lookup
 from tests.service.core.transactions.test_check_times import Clock
@@ -192,7 +192,7 @@ async def test_a_peer_message_with_too_many_sessions_is_ignored(instant: Running
     elsewhere.says(
         relay_pb2.Relay(
             session_changes=relay_pb2.SessionChanges(
-                opened=opened[: relay.ANNOUNCED_MAX], closed=range(relay.ANNOUNCED_MAX)
+                opened=opened[: check_forwarder.ANNOUNCED_MAX], closed=range(check_forwarder.ANNOUNCED_MAX)
             )
         )
     )

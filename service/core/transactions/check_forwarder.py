@@ -52,7 +52,7 @@ class RemoteSession:
 
     is_here = False
 
-    def __init__(self, node: str, opened: relay_pb2.Opened, relay: Relay) -> None:
+    def __init__(self, node: str, opened: relay_pb2.Opened, forwarder: CheckForwarder) -> None:
         self.check_queue: CheckQueue = (opened.producer_group, opened.principal)
         self.instance = opened.instance
         self.wants_records = opened.wants_records
@@ -64,7 +64,7 @@ class RemoteSession:
         self.questions = set[int]()
         self.answers = 0
         self._checks_max = max(1, min(opened.checks_max, ASKED_MAX))
-        self._relay = relay
+        self._forwarder = forwarder
 
     @property
     def has_capacity(self) -> bool:
@@ -73,7 +73,7 @@ class RemoteSession:
 
     def ask(self, asked: OpenCheck, check: Check) -> bool:
         """Forward a check to the session's node. Returns False if that node cannot be reached now."""
-        return self._relay.question(self, asked, check)
+        return self._forwarder.question(self, asked, check)
 
 
 @dataclass
@@ -95,7 +95,7 @@ class _Question:
     timer: asyncio.TimerHandle
 
 
-class Relay:
+class CheckForwarder:
     """Exchanges session announcements, checks and answers with the peers."""
 
     def __init__(
