@@ -6,11 +6,12 @@ from collections.abc import Iterable
 from dataclasses import astuple, dataclass
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.group_options import options_fields
 from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict, conflict_message
 from tallymq.proto.broker_logic.lag import GroupLag, lag_messages
-from tallymq.proto.broker_logic.validation import DELAY_MS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, check_range
+from tallymq.proto.broker_logic.validation import DELAY_MS_MAX, check_range
 from tallymq.txn.consumption.group import default_group, on_topic
 from tallymq.txn.model.answers import GroupInfo, GroupQueueInfo, QueueInfo
 from tallymq.txn.model.commands import PutGroup

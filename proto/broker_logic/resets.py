@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from msgspec.structs import asdict
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.bounds import CLOCK_SKEW_MS_MAX
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX, check_name, check_range, check_text
 from tallymq.txn.model.answers import QueuePlan, TopicInfo
@@ -20,8 +21,6 @@ from tallymq.txn.model.types import QueueTarget, Reset
 
 TEXT_BYTES_MAX = 64
 """For the operator's name and the request id."""
-CLOCK_SKEW_MS = 60_000
-"""How far ahead a time may be. A later one is probably in the wrong zone, and would skip the whole backlog."""
 CLEARED_AT_ONCE = 256
 
 
@@ -78,8 +77,11 @@ def check_reset(request: ResetRequest, now_ms: int) -> None:
 
 
 def check_past(time_ms: int, now_ms: int, hint: str) -> None:
-    """Reject a time that is further ahead than clocks may differ."""
-    if time_ms > now_ms + CLOCK_SKEW_MS:
+    """Reject a time that is further ahead than clocks may differ.
+
+    Such a time is probably in the wrong zone, and would skip the whole backlog.
+    """
+    if time_ms > now_ms + CLOCK_SKEW_MS_MAX:
         raise Refused(
             Error.OUT_OF_RANGE, f"it is now {_time_text(now_ms)}", message="The time is in the future.", hint=hint
         )

@@ -5,11 +5,10 @@ from __future__ import annotations
 from statistics import median_high, median_low
 
 from tallymq._cluster.survey import Survey
+from tallymq.proto.bounds import CLOCK_SKEW_MS_MAX
 
 OFF_MS_MAX = 10_000
 """The same threshold as the alert TallyMQShardTimeOff. A node reports its shards a moment after its clock."""
-CLOCKS_OFF_MS_MAX = 60_000
-"""Beyond this, `tallymq shard sync-time` does not trust the nodes' clocks either."""
 
 
 def _ahead_of_clocks_ms(ahead_ms: float, cluster_view: Survey) -> float:
@@ -22,7 +21,7 @@ def _ahead_of_clocks_ms(ahead_ms: float, cluster_view: Survey) -> float:
 def clocks_off(cluster_view: Survey) -> int:
     """Return how far most nodes' clocks are ahead of this machine's; negative if behind, and 0 if they are close."""
     ahead_ms = -_ahead_of_clocks_ms(0, cluster_view)
-    return round(ahead_ms / 1_000) * 1_000 if abs(ahead_ms) > CLOCKS_OFF_MS_MAX else 0
+    return round(ahead_ms / 1_000) * 1_000 if abs(ahead_ms) > CLOCK_SKEW_MS_MAX else 0
 
 
 def shards_off(cluster_view: Survey) -> dict[int, int]:

@@ -17,6 +17,7 @@ from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.channel import MESSAGING, Reply
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
+from tallymq.proto.bounds import LEASE_MS_MIN
 
 log = logging.getLogger("tallymq")
 
@@ -25,7 +26,6 @@ OFFSETS_MAX = 16_384
 GIVE_UP_S = 60.0
 """A call is given up after this long. The lease then expires and the message is delivered again."""
 REASON_BYTES_MAX = 1_024
-SHORTEST_LEASE_MS = 1_000
 ACK_INTERVAL_S = 0.05
 """Acknowledgements that nothing waits for are sent at most this often per shard, since each call costs a Raft entry."""
 ACKS_MAX = 1_024
@@ -258,7 +258,7 @@ class OutcomeBatcher:
                 if released:
                     await self._calls.release(self._shard, released)
                 if cut_short:
-                    await self._calls.extend(self._shard, cut_short, SHORTEST_LEASE_MS)
+                    await self._calls.extend(self._shard, cut_short, LEASE_MS_MIN)
             except TallyError as error:
                 log.warning("Could not report outcomes, so the messages will be delivered again: %s", error)
             if not (self._done or self._back or self._released or self._cut_short):

@@ -12,13 +12,15 @@ from tallymq._base.settings import check_seconds
 from tallymq._consume.handlers import ConsumerSpec, Ordered
 from tallymq._consume.puller import PullSpec
 from tallymq.exceptions import ConfigurationError, refusal_error
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.refusals import Error
 from tallymq.types import Retry, Time
 
 PREFETCH_MAX = 65_536
 FILTER_BYTES_MAX = {"tags": 1_024, "where": 2_048}
 WAIT_S_MAX = 86_400
-LEASE_S_MIN, LEASE_S_MAX = 1.0, 43_200.0
+LEASE_S_MIN = LEASE_MS_MIN // 1_000
+LEASE_S_MAX = LEASE_MS_MAX // 1_000
 
 
 def subscribe_spec(

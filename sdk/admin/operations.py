@@ -42,13 +42,13 @@ from tallymq.admin.transactions import TransactionOperations
 from tallymq.admin.webhooks import WebhookOperations
 from tallymq.exceptions import REFUSAL_CLASSES, ConfigurationError, TallyError, UnknownTopic, refusal_error
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.parsing import RATE_MAX
 from tallymq.proto.refusals import Error
 from tallymq.types import Duration, Message, Retry, Time, duration_ms
 
 IGNORED = "exists now, but the server ignored"
 """The command line recognizes this text, and reports the creation as partly done."""
-LEASE_MS_MIN, LEASE_MS_MAX = 1_000, 43_200_000
 FOREVER_MS = 36_500 * 86_400_000
 EXPIRES_AFTER_MS_MIN = 60_000
 UnknownGroup = REFUSAL_CLASSES[Error.UNKNOWN_GROUP]

@@ -10,6 +10,7 @@ from dataclasses import dataclass, fields
 from typing import Any, Literal, Protocol, Unpack, runtime_checkable
 
 from tallymq._base.settings import TIMEOUT_S_MAX
+from tallymq._consume.options import LEASE_S_MAX
 from tallymq.celery.notices import no_effect
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
@@ -95,7 +96,7 @@ def options_of(given: Mapping[str, Any]) -> Options:
     lease_s: object = options.lease_s
     for name, is_valid, expected in (
         ("namespace", isinstance(namespace, str) and _NAMESPACE.fullmatch(namespace), "a name without dots"),
-        ("lease_s", isinstance(lease_s, int | float) and 1 <= lease_s <= 43_200, "1 to 43,200"),
+        ("lease_s", isinstance(lease_s, int | float) and 1 <= lease_s <= LEASE_S_MAX, f"1 to {LEASE_S_MAX:,}"),
         ("timeout_s", _is_timeout(options.timeout_s), f"above 0 and at most {TIMEOUT_S_MAX:g}"),
         ("reverse_priorities", isinstance(options.reverse_priorities, bool), "True or False"),
         ("client", isinstance(options.client, Tally | None), "a Tally"),

@@ -9,10 +9,11 @@ import click
 
 from tallymq._base.formats import duration_text, show_rate
 from tallymq.admin import GroupOptions
-from tallymq.admin.operations import EXPIRES_AFTER_MS_MIN, FOREVER_MS, LEASE_MS_MAX, LEASE_MS_MIN
+from tallymq.admin.operations import EXPIRES_AFTER_MS_MIN, FOREVER_MS
 from tallymq.cli.command import parameters
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import duration_between, rate, valid_text
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 _backoff = duration_between(1, 86_400_000)

@@ -11,6 +11,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 
 from tallymq.proto import admin_pb2, messaging_pb2, request_ids
 from tallymq.proto.access_keys import generate_key
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic import (
     batches,
     broadcast,
@@ -303,7 +304,7 @@ LENGTH_MAX = {
 BY_UNIT = {"name": validation.NAME_BYTES_MAX, "bits": validation.BITS_BYTES_MAX, "id": validation.ID_BYTES,
            "place": transactions._CURSOR.size}  # fmt: skip
 TOKEN_LIFETIME = (validation.TOKEN_LIFETIME_MS_MIN, validation.TOKEN_LIFETIME_MS_MAX)
-LEASE = (validation.LEASE_MS_MIN, validation.LEASE_MS_MAX)
+LEASE = (LEASE_MS_MIN, LEASE_MS_MAX)
 # Ranges that are narrower than the field's type.
 RANGES = {
     **dict.fromkeys(("Shipment.token", "FenceSourceRequest.token"), (1, 2**63 - 1)),

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
+from tallymq._consume.options import LEASE_S_MAX
 from tallymq._runtime.registry import CONCURRENCY_MAX
 from tallymq.exceptions import ConfigurationError
 from tallymq.types import Duration, Retry, duration_ms
@@ -36,7 +37,7 @@ class Options:
     results_kept: Duration | None = "7d"
 
     def __post_init__(self) -> None:
-        for name, most in (("concurrency", CONCURRENCY_MAX), ("attempts", ATTEMPTS_MAX), ("lease_s", 43_200)):
+        for name, most in (("concurrency", CONCURRENCY_MAX), ("attempts", ATTEMPTS_MAX), ("lease_s", LEASE_S_MAX)):
             value = getattr(self, name)
             if type(value) is not int or not 1 <= value <= most:
                 raise ConfigurationError(f"{name.upper()} is a whole number from 1 to {most:,}, not {value!r}.")

@@ -12,11 +12,10 @@ from functools import partial
 
 import structlog
 
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.proto.broker_logic.validation import (
     FETCH_BYTES_MAX,
-    LEASE_MS_MAX,
-    LEASE_MS_MIN,
     RECORDS_DEFAULT,
     RECORDS_MAX,
     TIME_MS_MAX,

@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 
+from tallymq.proto.bounds import LEASE_MS_MAX
 from tallymq.proto.broker_logic.model import Delivered
-from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, check_name, check_range, check_ranges
+from tallymq.proto.broker_logic.validation import check_name, check_range, check_ranges
 from tallymq.proto.slices import Sliced
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.cluster import Cluster

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.model import Ranges
-from tallymq.proto.broker_logic.validation import (
-    DELAY_MS_MAX,
-    LEASE_MS_MAX,
-    LEASE_MS_MIN,
-    REASON_BYTES_MAX,
-    check_name,
-    check_range,
-    check_ranges,
-)
+from tallymq.proto.broker_logic.validation import DELAY_MS_MAX, REASON_BYTES_MAX, check_name, check_range, check_ranges
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Presence

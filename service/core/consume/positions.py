@@ -6,8 +6,8 @@ import asyncio
 
 import structlog
 
+from tallymq.proto.bounds import LEASE_MS_MIN
 from tallymq.proto.broker_logic.model import ConsumerOptions
-from tallymq.proto.broker_logic.validation import LEASE_MS_MIN
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import ensure_on_shard
 from tallymq.service.core.errors import Refused

@@ -9,6 +9,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.errors import Error, Refused, clipped
 from tallymq.proto.broker_logic.filters import filter_of
@@ -17,8 +18,6 @@ from tallymq.proto.broker_logic.reserved_groups import reserved_group
 from tallymq.proto.broker_logic.validation import (
     CHECK_AFTER_MS_MAX,
     CHECK_AFTER_MS_MIN,
-    LEASE_MS_MAX,
-    LEASE_MS_MIN,
     WAIT_MS_MAX,
     check_items,
     check_name,

@@ -13,8 +13,9 @@ from dataclasses import dataclass, field
 
 import structlog
 
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.errors import Refused
-from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, RANGES_MAX
+from tallymq.proto.broker_logic.validation import RANGES_MAX
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import ForwardingBroker
 from tallymq.service.core.lifecycle import deadline

@@ -6,8 +6,9 @@ import asyncio
 from collections.abc import Sequence
 
 from tallymq.proto import rocketmq_pb2 as pb
+from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 from tallymq.proto.broker_logic.filters import ANY_TAG, filter_of
-from tallymq.proto.broker_logic.validation import LEASE_MS_MAX, LEASE_MS_MIN, WAIT_MS_MAX, check_items
+from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_items
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, ignoring
 from tallymq.service.core.lifecycle import deadline, time_left_s

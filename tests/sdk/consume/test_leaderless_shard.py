@@ -8,6 +8,7 @@ import pytest
 from tallymq import AsyncTally, Message
 from tallymq._consume import leases
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
+from tallymq.proto.bounds import LEASE_MS_MIN
 from tests.sdk.transport.test_routes import serving
 from tests.support.waiting import until
 
@@ -91,7 +92,7 @@ async def test_a_client_that_closes_releases_messages_though_another_shard_has_n
         # On the leaderless shard, one message is done but cannot be acknowledged, one is running, and the rest wait.
         await until(lambda: len(handled) == 2 and len(consumer._buffer.held) == 3, "what is held")
     (released,) = node.extended
-    assert released.lease_ms == leases.SHORTEST_LEASE_MS
+    assert released.lease_ms == LEASE_MS_MIN
     assert [(leased.queue, leased.first_offset, leased.count) for leased in released.ranges] == [(1, 0, 2)]
 
 

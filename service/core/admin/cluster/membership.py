@@ -13,6 +13,7 @@ import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from tallymq.proto.bounds import CLOCK_SKEW_MS_MAX
 from tallymq.proto.broker_logic.validation import (
     LIMIT_DEFAULT,
     LIMIT_MAX,
@@ -66,8 +67,6 @@ from tallymq.txn.model.types import MACHINE_VERSION_14, NodeStage, OperationKind
 from tallymq.txn.model.versions import needs_more_nodes
 from tallymq.txn.queries import lookup
 
-CALLER_APART_MS_MAX = 60_000
-"""A shard adopts no clocks that are further than this from the clock of the operator who vouches for them."""
 TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
 NUMBER_MAX = (1 << 63) - 1
 TEXT_BYTES_MAX = 1_024
@@ -215,7 +214,7 @@ class MembershipAdmin:
         if led is None:
             raise Refused(Error.UNKNOWN_SHARD, f"shard {number}")
         self._cluster.require_leader(led)
-        if caller_time_ms and abs(apart_ms := led.clock_ms + led.clock.error_ms - caller_time_ms) > CALLER_APART_MS_MAX:
+        if caller_time_ms and abs(apart_ms := led.clock_ms + led.clock.error_ms - caller_time_ms) > CLOCK_SKEW_MS_MAX:
             side = "ahead of" if apart_ms > 0 else "behind"
             message = (
                 f"The nodes' clocks are {abs(apart_ms) // 1_000} s {side} the caller's clock. Nothing was changed."
