@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from functools import partial
 from itertools import count
 from typing import Any
@@ -20,11 +21,14 @@ from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations.calls import Calls
 from tallymq.service.core.operations.model import METADATA, SHARD, Operation
 
-RETRYING_S_DEFAULT, RETRYING_S_MAX = 10.0, 30.0
-"""How long a call is retried without a deadline, and at most. A shard remembers a frame for 60 s."""
+RETRYING_S_DEFAULT = 10.0
+"""How long a call without a deadline is retried."""
+RETRYING_S_MAX = 30.0
+"""How long any call is retried at most. A shard remembers a frame for 60 s."""
 MARGIN_S = 0.05
 """Retrying ends this long before the deadline, so that the client gets our error instead of its own timeout."""
-PAUSE_S_MIN, PAUSE_S_MAX = 0.01, 0.2
+PAUSE_S_MIN = 0.01
+PAUSE_S_MAX = 0.2
 CUT_OFF_S = 3.0
 """How long a call is retried on a server that is cut off from the leader, so that its client can try another server.
 It exceeds the default election timeout, so a node that still names a leader by then has heard from that leader."""
@@ -60,6 +64,76 @@ _DECIDED = frozenset({Error.ALREADY_COMMITTED, Error.ALREADY_ROLLED_BACK})
 """These prove that no attempt took effect, because the first decision is final."""
 
 
+class _Target(Enum):
+    """Where an attempt goes."""
+
+    KNOWN_LEADER = auto()
+    """To the leader in the directory, or else to a node that may know the leader."""
+    REDIRECT = auto()
+    """To the node that the last error named. Never twice in a row: in an election, nodes may point at each other."""
+    PROBE = auto()
+    """To a peer. Only a peer can tell a long election from a leader that this node does not hear."""
+
+
+class _Attempts:
+    """The attempts of one call: how long each may take, whether another may follow, and what the client is told."""
+
+    def __init__(self, operation: Operation) -> None:
+        self._operation = operation
+        self._now = asyncio.get_running_loop().time
+        self._began = self._now()
+        left_s = time_left_s()
+        self._until = self._began + (RETRYING_S_DEFAULT if left_s is None else min(left_s - MARGIN_S, RETRYING_S_MAX))
+        self._answer_s = ANSWER_S_MIN if operation.retry else ANSWER_S_MAX
+        self._answer_deadline = 0.0
+        self._is_uncertain = False
+        """Whether an earlier attempt may have taken effect."""
+        self.pause_s = PAUSE_S_MIN
+        self.silent: set[str] = set()
+        """The nodes that have left an attempt unanswered."""
+
+    @property
+    def has_outlasted_election(self) -> bool:
+        """Whether the call has been failing for longer than an election takes."""
+        return self._now() >= self._began + CUT_OFF_S
+
+    def begin(self, target: _Target) -> float:
+        """Begin an attempt, and return how many seconds it may take."""
+        wait_s = PROBE_S if target is _Target.PROBE and self._operation.retry else self._answer_s
+        self._answer_deadline = self._now() + wait_s
+        return wait_s
+
+    def failed(self, node: str, error: Refused) -> None:
+        """Record a failed attempt. Raises Refused if no other attempt may follow."""
+        may_repeat = error.row.definite or self._operation.retry
+        if not _is_transient(error) or not may_repeat or self._now() + self.pause_s >= self._until:
+            raise self.final(error) from None
+        self._is_uncertain |= not error.row.definite
+        if self._now() >= self._answer_deadline:
+            self.silent.add(node)
+            self._answer_s *= 2
+
+    def final(self, error: Refused) -> Refused:
+        """Return the error for the client. It must not claim that nothing happened if an earlier attempt may have."""
+        cause = f"{error.name}: {error.detail}" if error.detail else error.name
+        has_changed = self._operation.handler in _FRAME_HANDLERS and error.name in _CHANGED_MEANWHILE
+        if (
+            self._is_uncertain
+            and error.row.definite
+            and (error.row.retryable or error.name == Error.DEADLINE_PASSED or has_changed)
+        ):
+            return Refused(Error.OUTCOME_UNKNOWN, f"a retry ended with {cause}", retry_after_ms=error.retry_after_ms)
+        if self._is_uncertain and error.name not in _DECIDED:
+            # The earlier attempt may be what caused this rejection.
+            error.row = error.row._replace(definite=False)
+        if isinstance(error, Unreachable):
+            return Refused(Error.NOT_LEADER, f"no link to {error.detail}")
+        if error.name == Error.NOT_LEADER:
+            # The client relies on this address alone, so it gets no other.
+            return Refused(Error.NOT_LEADER, error.detail)
+        return error
+
+
 class Router:
     """Runs operations on any node. `local` runs them on this one, and is None on a gateway."""
 
@@ -79,39 +153,38 @@ class Router:
             shard = METADATA_SHARD
         elif operation.on is SHARD and shard is None:
             shard = operation.bind(positional, named).get("shard")
-        loop = asyncio.get_running_loop()
-        left_s = time_left_s()
-        cut_off_time = loop.time() + CUT_OFF_S
-        until = loop.time() + (RETRYING_S_DEFAULT if left_s is None else min(left_s - MARGIN_S, RETRYING_S_MAX))
-        pause_s, answer_s = PAUSE_S_MIN, ANSWER_S_MIN if operation.retry else ANSWER_S_MAX
-        redirect, silent, is_uncertain, is_probing = "", set[str](), False, False
+        attempts = _Attempts(operation)
+        target = _Target.KNOWN_LEADER
+        node = self._choose_node(shard, target, attempts.silent)
+        watched = shard if operation.retry else None
         while True:
-            node, is_redirected = redirect or self._first_choice(shard, silent, asks_peer=is_probing), bool(redirect)
-            started, wait_s = loop.time(), PROBE_S if is_probing and operation.retry else answer_s
             try:
-                watched = shard if operation.retry else None
-                return await self.call_node(node, operation, positional, named, wait_s, watched)
+                return await self.call_node(node, operation, positional, named, attempts.begin(target), watched)
             except Refused as error:
-                is_transient = error.name in TRANSIENT or isinstance(error, Unreachable)
-                if is_transient and shard is not None:
+                if shard is not None and _is_transient(error):
                     self._directory.redirected(shard, error.leader)
-                if loop.time() - started >= wait_s:
-                    silent, answer_s = silent | {node}, 2 * answer_s
-                may_repeat = error.row.definite or operation.retry
-                if not is_transient or not may_repeat or loop.time() + pause_s >= until:
-                    raise _final(operation, error, is_uncertain) from None
-                is_uncertain |= not error.row.definite
-                is_late = loop.time() >= cut_off_time
-                if is_late and (reason := self._why_cut_off(shard, error, silent)):
-                    raise _final(operation, Refused(Error.NOT_LEADER, reason), is_uncertain) from None
-                # Only a peer can tell a long election from a leader that this node does not hear.
-                is_probing = is_late and not is_probing and self._local is not None and self._is_unled(shard, error)
-                # Never two redirects in a row: during an election, nodes may point at each other.
-                redirect = "" if redirect or is_probing else error.leader
+                attempts.failed(node, error)
+                previous = target
+                target = self._next_target(shard, previous, error, attempts)
+                if target is _Target.REDIRECT:
+                    node = error.leader
+                    continue
             # A call that a new leader has woken goes to that leader at once. After a redirect, the directory may
             # merely still name the node that sent the redirect.
-            if not redirect and (is_redirected or shard is None or (self._directory.leader(shard) or node) == node):
-                pause_s = await self._pause(shard, pause_s)
+            if previous is _Target.REDIRECT or shard is None or (self._directory.leader(shard) or node) == node:
+                attempts.pause_s = await self._pause(shard, attempts.pause_s)
+            node = self._choose_node(shard, target, attempts.silent)
+
+    def _next_target(self, shard: int | None, previous: _Target, error: Refused, attempts: _Attempts) -> _Target:
+        """Return where a call goes after a transient error. Raises Refused if this server is cut off."""
+        if attempts.has_outlasted_election:
+            if reason := self._why_cut_off(shard, error, attempts.silent):
+                raise attempts.final(Refused(Error.NOT_LEADER, reason)) from None
+            if previous is not _Target.PROBE and self._local is not None and self._is_unled(shard, error):
+                return _Target.PROBE
+        if error.leader and previous is not _Target.REDIRECT:
+            return _Target.REDIRECT
+        return _Target.KNOWN_LEADER
 
     async def _pause(self, shard: int | None, pause_s: float) -> float:
         """Wait for `pause_s`, or until the shard has a new leader. Return the length of the next pause."""
@@ -129,7 +202,8 @@ class Router:
 
     def _why_cut_off(self, shard: int | None, error: Refused, silent: set[str]) -> str:
         """Return why an election cannot help a failed call at this server, or "" if an election may still help."""
-        peers, is_unled = self._rpc.peers(), self._is_unled(shard, error)
+        peers = self._rpc.peers()
+        is_unled = self._is_unled(shard, error)
         is_elsewhere = error.leader and (self._local is None or error.leader != self._local.node)
         if is_elsewhere and (is_unled or error.leader not in peers):
             return f"this server is cut off from the leader, {error.leader}"
@@ -164,33 +238,16 @@ class Router:
         except TimeoutError:
             raise Refused(Error.OUTCOME_UNKNOWN, f"{node} did not answer in time") from None
 
-    def _first_choice(self, shard: int | None, silent: set[str], *, asks_peer: bool) -> str:
+    def _choose_node(self, shard: int | None, target: _Target, silent: set[str]) -> str:
         """Return the leader, or a node that may know it: preferably none that has left this call unanswered."""
         leader = "" if shard is None else self._directory.leader(shard)
         if leader:
             return leader
-        if self._local is not None and not (asks_peer and self._rpc.peers()):
+        if self._local is not None and not (target is _Target.PROBE and self._rpc.peers()):
             return self._local.node
         peers = [peer for peer in self._rpc.peers() if peer not in silent] or self._rpc.peers()
         return peers[next(self.rotation) % len(peers)] if peers else "any node"
 
 
-def _final(operation: Operation, error: Refused, is_uncertain: bool) -> Refused:
-    """Return the error for the client. It must not claim that nothing happened if an earlier attempt may have."""
-    cause = f"{error.name}: {error.detail}" if error.detail else error.name
-    has_changed = operation.handler in _FRAME_HANDLERS and error.name in _CHANGED_MEANWHILE
-    if (
-        is_uncertain
-        and error.row.definite
-        and (error.row.retryable or error.name == Error.DEADLINE_PASSED or has_changed)
-    ):
-        return Refused(Error.OUTCOME_UNKNOWN, f"a retry ended with {cause}", retry_after_ms=error.retry_after_ms)
-    if is_uncertain and error.name not in _DECIDED:
-        # The earlier attempt may be what caused this rejection.
-        error.row = error.row._replace(definite=False)
-    if isinstance(error, Unreachable):
-        return Refused(Error.NOT_LEADER, f"no link to {error.detail}")
-    if error.name == Error.NOT_LEADER:
-        # The client relies on this address alone, so it gets no other.
-        return Refused(Error.NOT_LEADER, error.detail)
-    return error
+def _is_transient(error: Refused) -> bool:
+    return error.name in TRANSIENT or isinstance(error, Unreachable)
