@@ -14,9 +14,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.host import Shard
 from tallymq.service.core.messaging import Messaging
-from tallymq.service.core.upgrade import enable_version
 from tallymq.txn.model.commands import Barrier, StepTime
-from tallymq.txn.model.types import MACHINE_VERSION_14
 
 INTERVAL_MS = 1_000
 ASK_MS = 10_000
@@ -77,11 +75,11 @@ class ShardTime:
         await asyncio.gather(*map(self._record, cluster.led()))
 
     async def _record(self, shard: Shard) -> None:
-        """Put version 14 in force, and write an entry if the shard has a step to record or has long been idle."""
+        """Write an entry if the shard has a step to record or has long been idle."""
+        if not shard.clock.records_steps:
+            return
         try:
-            if not shard.clock.records_steps:
-                await enable_version(self._cluster, shard, MACHINE_VERSION_14)
-            elif shard.clock.unrecorded is not None or shard.clock.idle_ms >= IDLE_MS_MAX:
+            if shard.clock.unrecorded is not None or shard.clock.idle_ms >= IDLE_MS_MAX:
                 await self._cluster.require(shard, Barrier())
         except Refused as refused:
             log.debug("the shard's time is not recorded yet", shard=shard.number, error=refused.name)

@@ -1,7 +1,7 @@
-"""Puts state machine version 15 in force on each shard as soon as all nodes support it.
+"""Puts state machine versions 14 and 15 in force on each shard, each as soon as all nodes support it.
 
-The version cannot wait for a first purge: delayed messages must already have their publication times by then, and a
-node may be down.
+Neither version can wait for its first command, because a node may be down by then. With 14, a new leader records the
+step of the shard's time. With 15, delayed messages get the publication times that a later purge needs.
 """
 
 from __future__ import annotations
@@ -10,9 +10,10 @@ import structlog
 
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.host import Shard
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import enable_version
-from tallymq.txn.model.types import MACHINE_VERSION_15
+from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15
 
 RETRY_MS = 1_000
 
@@ -20,15 +21,22 @@ log = structlog.get_logger("tallymq.service.controllers.versions")
 
 
 class Versions:
-    """Ring `alarm` when this node begins to lead a shard. It repeats until all led shards have the version."""
+    """Ring `alarm` when this node begins to lead a shard. It repeats until all led shards have the latest version."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.alarm = Alarm(cluster.now_ms, self.raise_versions, log)
 
     async def raise_versions(self) -> None:
-        """Commit the version to each led shard that lacks it."""
+        """Commit the highest supported version to each led shard that lacks it."""
         cluster = self._cluster
-        enabled, errors = await ask_each(lambda each: enable_version(cluster, each, MACHINE_VERSION_15), cluster.led())
+        enabled, errors = await ask_each(self._raise_version, cluster.led())
         if errors or not all(enabled.values()):
             self.alarm.set_due(cluster.now_ms() + RETRY_MS)
+
+    async def _raise_version(self, shard: Shard) -> bool:
+        """Return whether the shard now has the latest version. Raises Refused."""
+        if await enable_version(self._cluster, shard, MACHINE_VERSION_15):
+            return True
+        await enable_version(self._cluster, shard, MACHINE_VERSION_14)
+        return False
