@@ -252,7 +252,7 @@ lint: .venv/installed
 	@$(BIN)/ruff check $(OURS)
 
 imports: .venv/installed
-	@$(BIN)/lint-imports --no-cache
+	@$(BIN)/lint-imports --config import-contracts.toml --no-cache
 
 types: .venv/installed
 	@$(BIN)/mypy

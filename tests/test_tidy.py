@@ -92,7 +92,7 @@ SHIPPED = tuple(files(*PACKAGES))
 TESTS = tuple(path for path in files("tests") if path.name.startswith("test_"))
 TEXTS = (
     *files(*PACKAGES, *OTHERS, "docs", suffixes=DOCUMENTS),
-    *(path for path in (*ROOT.glob(".ci/*"), *ROOT.glob("*.md"), ROOT / "Makefile", ROOT / "pyproject.toml")),
+    *(path for path in (*ROOT.glob(".ci/*"), *ROOT.glob("*.md"), ROOT / "Makefile", *ROOT.glob("*.toml"))),
 )
 PAGES = tuple(path for path in TEXTS if path.suffix == ".md")
 PICKLES = {"pickle", "marshal", "shelve", "dill"}
