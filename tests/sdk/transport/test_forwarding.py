@@ -216,7 +216,7 @@ class Forwarding(Knowing):
 async def test_a_load_balancer_gets_to_replace_a_useless_node(
     useless: Knowing, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(routes, "ISOLATED_S", 0.0)
+    monkeypatch.setattr("tallymq._transport.routing.path.ISOLATED_S", 0.0)
     async with serving(useless) as first, serving(Forwarding({0: "node-2"})) as second:
         with TcpProxy(first, second) as proxy, closing(Channels(None)) as channels:
             table = routes.Routes((proxy.address,), channels, "always")

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from tallymq import AsyncTally
-from tallymq._transport import access, dial, keepalive, leaders, nodes, routes
+from tallymq._transport import access, dial, keepalive, leaders, nodes
 from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.channel import MESSAGING, Channels
 from tallymq._transport.nodes import PerNode
@@ -87,7 +87,7 @@ def _only_the_loop_is_quick(monkeypatch):
         monkeypatch.setattr(module, "backoff_s", lambda *_: NEVER_S)
     monkeypatch.setattr(leaders, "FRESH_S", NEVER_S)
     monkeypatch.setattr(access, "LEADER_ANSWER_S", NEVER_S)
-    monkeypatch.setattr(routes, "ASK_TIMEOUT_S", NEVER_S)
+    monkeypatch.setattr("tallymq._transport.routing.requests.ASK_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(dial, "CONNECT_TIMEOUT_S", NEVER_S)
     monkeypatch.setattr(keepalive, "PING_AFTER_S", NEVER_S)
 

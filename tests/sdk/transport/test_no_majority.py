@@ -97,8 +97,8 @@ async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox
         for _ in range(5):
             assert await spend(tally, path, TOPIC) is DeliveryPath.OUTBOX
             tried.add(engine.frames_sent)
-            asked = engine.routes._request_count
-            await until(lambda asked=asked: engine.routes._request_count > asked + 1)
+            asked = engine.routes._requests._count
+            await until(lambda asked=asked: engine.routes._requests._count > asked + 1)
         assert len(tried) == 1
         gone[0].start()
         await asyncio.to_thread(gone[0].wait_ready)

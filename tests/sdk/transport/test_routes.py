@@ -16,10 +16,10 @@ from tallymq._produce import connection
 from tallymq._produce.batcher import BatchAccumulator, Frame, Item
 from tallymq._produce.claims import Claim
 from tallymq._produce.dispatch import Dispatcher
-from tallymq._transport import routes as _routes
 from tallymq._transport.channel import ADMIN, MESSAGING, Channels, NodeChannel
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import UNKNOWN_TOPIC_LOOKUPS, Routes
+from tallymq._transport.routing import tables
 from tallymq.memory import Broker
 from tallymq.proto import admin_pb2, messaging_pb2, messaging_pb2_grpc
 from tests.sdk.conftest import Bank
@@ -80,7 +80,8 @@ async def test_a_node_that_knows_no_leader_does_not_hide_those_that_do(seed: int
         assert routes.leaders == {1: "127.0.0.1:9"}
         assert routes.leaderless[0].asks == 1
         routes = Routes((first, second), channels)
-        routes._last_good, routes.leaders = first, {1: "127.0.0.1:9"}
+        routes._path.last_good = first
+        routes.leaders.update({1: "127.0.0.1:9"})
         routes.learn_leader(0, "")
         for _ in (first, second):
             await routes.refresh()
@@ -114,7 +115,8 @@ async def test_another_clusters_node_at_a_known_address_is_not_trusted(
         await Routes((seed,), channels).refresh()
         # Applications often list all nodes.
         routes = Routes((seed, address), channels)
-        routes._last_good, routes.leaders = address, {0: address}
+        routes._path.last_good = address
+        routes.leaders.update({0: address})
         await routes.refresh()
         assert routes.node_addresses() == {address}
     # The foreign node is not trusted even while the client's own nodes are down.
@@ -172,13 +174,13 @@ async def test_a_client_without_a_cluster_name_learns_it_before_other_calls(
 ) -> None:
     """At startup a relay asks for the outcome of shipped rows, and deletes those that the cluster does not know."""
     # The first node to answer determines the cluster, so the right one must not time out on a busy machine.
-    monkeypatch.setattr("tallymq._transport.routes.ASK_TIMEOUT_S", 60.0)
-    monkeypatch.setattr("tallymq._transport.routes.HEAD_START_S", 60.0)
+    monkeypatch.setattr("tallymq._transport.routing.requests.ASK_TIMEOUT_S", 60.0)
+    monkeypatch.setattr("tallymq._transport.routing.requests.HEAD_START_S", 60.0)
     address = str(others.node.address)
     async with AsyncTally(f"tally://{address},{cluster.addresses}") as tally:
         engine = (await tally._opened()).engine
         # Make the client's own node answer first.
-        engine.routes._note_asked(address)
+        engine.routes._requests._note_asked(address)
         reply = await engine.cluster.call(
             ADMIN + "GetTopic", admin_pb2.GetTopicRequest(name=topic), admin_pb2.GetTopicReply, 60
         )
@@ -217,7 +219,7 @@ async def test_a_message_finds_its_leader_though_the_address_known_is_another_cl
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
         await tally.publish(topic, b"")
         routes = (await tally._opened()).engine.routes
-        routes.leaders = dict.fromkeys(routes.leaders, str(others.node.address))
+        routes.leaders.update(dict.fromkeys(routes.leaders, str(others.node.address)))
         await tally.publish(topic, b"")
     assert others.state() == before
 
@@ -275,7 +277,7 @@ async def test_a_lost_stream_clears_only_the_routes_that_its_node_still_leads() 
     ):
         routes = Routes((address,), channels)
         dispatcher = Dispatcher(Leaders(routes, channels, polls=False), lambda *_placed_anew: None)
-        routes.leaders = {0: address, 1: address}
+        routes.leaders.update({0: address, 1: address})
         frame = Frame(BatchAccumulator(0, "decide", loop, dispatcher.send), [Item(loop.create_future(), deadline=1e9)])
         frame.correlation, frame.data = 1, messaging_pb2.ProduceRequest(correlation=1).SerializeToString()
         dispatcher.send(frame)
@@ -298,9 +300,9 @@ async def test_a_message_after_a_long_pause_needs_no_route_lookup(
         await tally.publish(topic, b"")
         engine = (await tally._opened()).engine
         await until(lambda: all(link._task.done() for link in engine._dispatcher._links.values()))
-        asked = engine.routes._request_count
+        asked = engine.routes._requests._count
         await tally.publish(topic, b"")
-        assert engine.routes._request_count == asked
+        assert engine.routes._requests._count == asked
 
 
 async def test_a_found_topic_evicted_from_the_cache_is_not_reported_as_unknown(
@@ -345,7 +347,7 @@ async def test_a_recreated_topic_is_found_with_more_topics_than_fit_one_route_re
     cluster: Cluster, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise its messages would go to its old shards for as long as the program runs."""
-    monkeypatch.setattr(_routes, "TOPICS_MAX", 1)
+    monkeypatch.setattr(tables, "TOPICS_MAX", 1)
     cluster.create_topic(f"{topic}-first")
     async with AsyncTally(cluster.url, timeout_s=60) as tally:
         for name in (f"{topic}-first", topic):
@@ -360,7 +362,7 @@ async def test_a_recreated_topic_is_found_with_more_topics_than_fit_one_route_re
 
 @pytest.mark.parametrize("by_itself", [True, False])
 async def test_a_client_forgets_deleted_topics(monkeypatch: pytest.MonkeyPatch, by_itself: bool) -> None:
-    monkeypatch.setattr(_routes, "TOPICS_MAX", 3)
+    monkeypatch.setattr(tables, "TOPICS_MAX", 3)
     url = Broker(make_topics=False).url
     async with AsyncTally(url) as tally, AsyncTally(url) as other:
         for name in ("stays", "also-stays", *(f"goes-{number}" for number in range(40))):

@@ -111,7 +111,7 @@ async def test_a_topic_that_was_recreated_without_key_order_needs_no_key(nodes):
         with pytest.raises(Refused, match="key"):
             await tally.publish("t", b"")
         old.ordered_by_key = new.ordered_by_key = False
-        (await tally._opened()).cluster.routes.asked_time -= leaders.SINGLE_FRESH_S
+        (await tally._opened()).cluster.routes._refresh.began_time -= leaders.SINGLE_FRESH_S
         await asyncio.gather(tally.publish("t", b"", request_id="a"), tally.publish("t", b"", request_id="b"))
 
 

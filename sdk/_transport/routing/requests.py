@@ -1,0 +1,148 @@
+"""Sends route requests, and remembers which servers were asked and how they failed."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Collection
+
+from tallymq._transport.channel import FORWARDING, MESSAGING, PERMISSION_DENIED, Channels
+from tallymq._transport.dial import race
+from tallymq._transport.routing.outage_log import OutageLog
+from tallymq._transport.routing.path import Mode, Path
+from tallymq._transport.routing.tables import LeaderTable
+from tallymq._transport.watch import RouteWatch
+from tallymq.exceptions import ConfigurationError, Refused, TallyError, Unavailable
+from tallymq.proto import messaging_pb2
+
+ASK_TIMEOUT_S = 2.0
+REPEAT_FACTOR = 4
+HEAD_START_S = 0.25
+"""How long a node has to answer a route request before the next one is asked too."""
+
+Answer = tuple[str, messaging_pb2.RouteReply | TallyError]
+"""A server's address with its reply, or with an error that any other server would give too."""
+
+
+class _CannotForward(Unavailable):
+    """The node that was asked to forward is of a release that cannot."""
+
+
+class RouteRequests:
+    """`known` returns the servers that may be asked. `warns` is for the `OutageLog`."""
+
+    def __init__(
+        self, channels: Channels, path: Path, watch: RouteWatch, known: Callable[[], list[str]], *, warns: bool
+    ) -> None:
+        self._channels = channels
+        self._path = path
+        self._watch = watch
+        self._known = known
+        self.outages = OutageLog(channels, path, warns=warns)
+        self._problems: dict[str, str] = {}
+        """The error from each address since the last successful refresh."""
+        self._count = 0
+        self._asked: dict[str, int] = {}
+        """The number of the last request to each address."""
+
+    @property
+    def connect_error(self) -> str:
+        """A suffix for error messages that lists the unreachable nodes and why. Empty if there are none."""
+        in_use = {address.removesuffix(FORWARDING) for address in self._path.addresses.values() or self._path.seeds}
+        problems = {address: reason for address, reason in self._channels.connect_errors().items() if address in in_use}
+        problems |= self._problems
+        return f" Last: {' '.join(problems.values())}" if problems else ""
+
+    def has_failed(self, address: str) -> bool:
+        """Return whether a request or the connection to this server has failed."""
+        return address in self._problems or self._channels.is_failing(address)
+
+    def succeeded(self) -> None:
+        """Forget the failures before a successful refresh."""
+        self._problems.clear()
+        self.outages.has_named_other_cluster = False
+
+    def candidates(self, leaders: LeaderTable, slow: Collection[str]) -> list[str]:
+        """Return the servers in the order in which to ask them."""
+        known = self._known()
+        random.shuffle(known)
+        if self._path.forwarder and not leaders.leaderless:
+            known = list(dict.fromkeys([self._path.forwarder, *known]))
+        elif leaders.leaderless or not leaders.addresses or slow:
+            # The last node to answer may be the one that lacks the leader. Ask the least recently asked first.
+            known.sort(key=lambda address: (address in slow, self._asked.get(address, 0)))
+        elif self._path.last_good:
+            known = list(dict.fromkeys([self._path.last_good, *known]))
+        return sorted(known, key=self._channels.is_failing)
+
+    async def first_answer(self, candidates: list[str], names: list[str]) -> Answer | None:
+        """Ask the servers, staggered, for these topics. Raises TallyError if none answers.
+
+        Returns None instead if the forwarder has changed meanwhile, so that other candidates must be asked.
+        """
+        forwarder = self._path.forwarder
+        began = asyncio.get_running_loop().time()
+        errors: list[TallyError] = []
+
+        async def ask(address: str) -> Answer:
+            if self._path.forwarder != forwarder:
+                raise Unavailable("This is a candidate of the other mode.")
+            try:
+                return address, await self._ask(address, names)
+            except TallyError as error:
+                if not error.retryable:
+                    return address, error
+                is_rejection = isinstance(error, Refused)
+                self._problems[address] = f"{address}: {error.message} {error.hint}" if is_rejection else error.message
+                errors.append(error)
+                raise
+
+        try:
+            return await race(candidates, ask, HEAD_START_S + self._watch.spread_s / 4)
+        except TallyError:
+            if self._path.forwarder != forwarder:
+                return None
+            raise self._no_answer(errors, began) from None
+
+    async def denial(self, address: str, topic: str) -> TallyError | None:
+        """Ask for one topic, and return the error if the client has no grant for it."""
+        request = messaging_pb2.RouteRequest(topics=[topic])
+        channel = self._channels.of(address)
+        try:
+            await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, ASK_TIMEOUT_S)
+        except TallyError as error:
+            if error.name == PERMISSION_DENIED:
+                return error
+        return None
+
+    async def _ask(self, address: str, names: list[str]) -> messaging_pb2.RouteReply:
+        self._note_asked(address)
+        channel = self._channels.of(address)
+        request = messaging_pb2.RouteRequest(topics=names)
+        # A repeated request starts again at the end of a busy node's queue, so it gets more time.
+        timeout_s = ASK_TIMEOUT_S * (REPEAT_FACTOR if address in self._problems else 1) + self._watch.spread_s
+        began = asyncio.get_running_loop().time()
+        reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, timeout_s)
+        self._watch.note_answer(asyncio.get_running_loop().time() - began)
+        self._channels.pin_cluster(reply.cluster)
+        if address.endswith(FORWARDING) and not reply.forwards:
+            # A load balancer may pick an upgraded node next time.
+            channel.close()
+            raise _CannotForward(f"{address.removesuffix(FORWARDING)} runs a version that cannot forward.")
+        return reply
+
+    def _note_asked(self, address: str) -> None:
+        known = self._known()
+        self._count += 1
+        self._asked = {each: number for each, number in self._asked.items() if each in known}
+        self._asked[address] = self._count
+
+    def _no_answer(self, errors: list[TallyError], began: float) -> TallyError:
+        """Return the error of a refresh that got these errors from all nodes, and warn where no caller would see it."""
+        outdated = [each.message for each in errors if isinstance(each, _CannotForward)]
+        if outdated and self._path.mode is Mode.FORCED:
+            return ConfigurationError(" ".join(outdated), hint='Upgrade the nodes, or set forwarding to "auto".')
+        # A route request has no side effects, so every failure counts as Unavailable.
+        problem = Unavailable(f"No node of the cluster answered.{self.connect_error}")
+        self.outages.failed(problem, errors, began)
+        return problem
