@@ -1,4 +1,4 @@
-"""The error table, shared by the service, the Python client, `tallymq explain` and docs/errors.md.
+"""The error table, shared by the broker, the Python client, `tallymq explain` and docs/errors.md.
 
 A code has the form `TMQ-<AREA>-<NNN>` and is stable: add rows at the end of their area and never renumber them. This
 module uses only the standard library, so it is cheap to import.
@@ -48,7 +48,7 @@ _RETRY_IF_SAFE = (
 
 
 class Error(StrEnum):
-    """The errors that the service returns, by area and number. A member equals its name, and `row` describes it."""
+    """The errors that the broker returns, by area and number. A member equals its name, and `row` describes it."""
 
     row: Refusal
 
@@ -61,7 +61,7 @@ class Error(StrEnum):
     HANDLE_EXPIRED = _row(
         "TXN-001 HANDLE_EXPIRED FAILED_PRECONDITION",
         "The transaction was never prepared, or it was decided and its record has expired; this call changed nothing.",
-        "The service no longer knows the outcome. Look up the marker row in your own database.",
+        "The broker no longer knows the outcome. Look up the marker row in your own database.",
     )
     WRONG_HANDLE = _row(
         "TXN-002 WRONG_HANDLE INVALID_ARGUMENT",
@@ -523,7 +523,7 @@ class Error(StrEnum):
         "Check the server's log, and try another node.",
         retryable=True,
     )
-    # The service.
+    # The broker as a whole.
     UNKNOWN_TRANSACTION = _row(
         "SERVICE-001 UNKNOWN_TRANSACTION NOT_FOUND",
         "This node has no transaction with this id.",
@@ -1025,10 +1025,10 @@ CLIENT: tuple[Refusal, ...] = (
     ),
 )
 """The errors that the Python client raises itself. They have no gRPC status, and one may share its name with an error
-of the service. The hint is empty if the raised error's own text says what to do."""
+of the broker. The hint is empty if the raised error's own text says what to do."""
 
 BY_NAME: dict[str, Refusal] = {refusal.name: refusal for refusal in REFUSALS}
-"""The service's errors by name, as sent in `google.rpc.ErrorInfo.reason` and `Refusal.name`."""
+"""The broker's errors by name, as sent in `google.rpc.ErrorInfo.reason` and `Refusal.name`."""
 
 BY_CODE: dict[str, Refusal] = {refusal.code: refusal for refusal in REFUSALS}
 

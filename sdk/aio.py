@@ -369,11 +369,11 @@ class AsyncTally(Registry):
         """Connect, create the declared topics, begin answering transaction checks and start the consumers.
 
         Args:
-            timeout_s: Bounds the wait for the service. Overrides the client's timeout.
+            timeout_s: Bounds the wait for the broker. Overrides the client's timeout.
 
         Raises:
             ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
-            TallyError: The service was unavailable or rejected a consumer.
+            TallyError: The broker was unavailable or rejected a consumer.
         """
         self._asked_to_start = len(self.consumers)
         self._require_check_source()

@@ -40,10 +40,10 @@ class Tally(Registry):
 
     Args:
         url: One or more nodes, as `tally://host:port,host2:port`, or `memory://` for an in-process broker.
-        service: The name of this service, the same in all of its processes. It is the default for `group` and for the
-            groups of consumers. If you rename the service, pass the old name as `group` to the client and to its
+        service: The name of your service, the same in all of its processes. It is the default for `group` and for the
+            groups of consumers. If you rename your service, pass the old name as `group` to the client and to its
             consumers.
-        database: The service's database: a URL, an SQLAlchemy engine, session maker or scoped session (such as
+        database: Your service's database: a URL, an SQLAlchemy engine, session maker or scoped session (such as
             Flask-SQLAlchemy's `db.session`), a pool, or a function that connects. It is the default for `inbox` and,
             given a `service` or `group`, for `checker`.
         group: The producer group, needed for transactions. Its members answer checks for one another, so they must
@@ -56,18 +56,18 @@ class Tally(Registry):
         timeout_s: The default timeout of each call, at most 600. If the shard that a call needs has no leader, the call
             fails earlier: after a sixth of its timeout, but at least 5 s.
         shutdown_timeout_s: How long close() waits for handlers and unsent messages.
-        check_after_s: When an undecided transaction is first checked, 1 to 86,400. 0 uses the service's setting.
+        check_after_s: When an undecided transaction is first checked, 1 to 86,400. 0 uses the broker's setting.
         check_by: How checks find the outcome. "pg_xact_status" asks PostgreSQL instead of writing marker rows, but can
             leave a transaction in doubt after a database crash: see docs/guides/psycopg.md.
         tls: The certificate files, for a cluster that uses TLS.
         client: The name under which operators see this client.
-        mode: How a database transaction sends its messages. "half" stores them in the service before COMMIT. "outbox"
-            only inserts them into a table and never waits for the service; the client's outbox shipper publishes them
+        mode: How a database transaction sends its messages. "half" stores them in the broker before COMMIT. "outbox"
+            only inserts them into a table and never waits for the broker; the client's outbox shipper publishes them
             after COMMIT, once each and in order per key. See docs/guides/modes.md.
-        fallback: With "outbox", database transactions succeed while the service is unavailable. Their messages wait in
+        fallback: With "outbox", database transactions succeed while the broker is unavailable. Their messages wait in
             a table of the same database, and are sent later, once each and in order per key.
-        fallback_after_s: How long a transaction waits for the service before it uses the outbox.
-        on_rejected: What happens when the service rejects an outbox message of a key-ordered topic. With "wait", later
+        fallback_after_s: How long a transaction waits for the broker before it uses the outbox.
+        on_rejected: What happens when the broker rejects an outbox message of a key-ordered topic. With "wait", later
             messages of the same key wait until the rejected row is retried or deleted. With "skip", they are sent
             without the rejected message.
         compression: "zstd" or "lz4", which needs the extra of that name. Bodies of 1 KiB to 16 MiB are compressed if
@@ -383,7 +383,7 @@ class Tally(Registry):
         Raises:
             ConfigurationError: An option is out of range, or the loop asks for more while it holds 10,000 messages.
             UnknownTopic: There is no such topic.
-            Unavailable: The service was not reached in time: here, or in a loop that has `idle_timeout_s`.
+            Unavailable: The broker was not reached in time: here, or in a loop that has `idle_timeout_s`.
 
         Example:
             for message in tally.receive("jobs", group="workers", idle_timeout_s=5):
@@ -419,11 +419,11 @@ class Tally(Registry):
         """Connect, create the declared topics, begin answering transaction checks and start the consumers.
 
         Args:
-            timeout_s: Bounds the wait for the service. Overrides the client's timeout.
+            timeout_s: Bounds the wait for the broker. Overrides the client's timeout.
 
         Raises:
             ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
-            TallyError: The service was unavailable or rejected a consumer.
+            TallyError: The broker was unavailable or rejected a consumer.
         """
         self._asked_to_start = len(self.consumers)
         self._require_check_source()

@@ -4,7 +4,7 @@ TallyError
  +- ConfigurationError   invalid use or setup; nothing was sent
  +- ForkedHandleError    a handle from before a fork was used after it
  +- ClosedError          the client is closed
- +- Refused              the service rejected the request; one subclass per error code (UnknownTopic, ...)
+ +- Refused              the broker rejected the request; one subclass per error code (UnknownTopic, ...)
  |   +- AlreadyDecided   AlreadyCommitted, AlreadyRolledBack: the first decision is final
  +- Unavailable          no node or leader was reached in time; it certainly did not happen
  +- OutcomeUnknown       sent, but not answered in time; it may have happened
@@ -124,11 +124,11 @@ class DecodeError(TallyError):
 
 
 class Refused(TallyError):
-    """The service rejected the request. Each error code has a subclass.
+    """The broker rejected the request. Each error code has a subclass.
 
     Attributes:
         leader_address: The leader's address, set only with NOT_LEADER.
-        retry_after_s: How long to wait before a retry, if the service gave a time; otherwise 0.
+        retry_after_s: How long to wait before a retry, if the broker gave a time; otherwise 0.
         topic: With `retry_after_s`, the topic that must wait.
     """
 

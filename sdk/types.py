@@ -30,7 +30,7 @@ Headers = dict[str, str | bytes]
 class MessageOptions(TypedDict, total=False):
     """The keyword arguments of publish() and prepare().
 
-    The service passes `tag`, `keys`, `headers` and `priority` on to the consumer.
+    The broker passes `tag`, `keys`, `headers` and `priority` on to the consumer.
 
     Attributes:
         key: Messages with the same key go to the same queue. At most 1,024 bytes.
@@ -72,9 +72,9 @@ class DeliveryPath(Enum):
     """How the messages of a database transaction were sent. OUTBOX occurs only if the client has an outbox."""
 
     SERVICE = "service"
-    """Stored in the service before the database committed."""
+    """Stored in the broker before the database committed."""
     OUTBOX = "outbox"
-    """Written to the outbox table in the transaction, and sent once the service is available."""
+    """Written to the outbox table in the transaction, and sent once the broker is available."""
 
 
 Way = DeliveryPath
@@ -107,7 +107,7 @@ class Tls:
 
     Args:
         ca: The certificate authority to trust.
-        certificate: The client's certificate, if the service requires one.
+        certificate: The client's certificate, if the broker requires one.
         key: The private key of that certificate.
 
     Example:

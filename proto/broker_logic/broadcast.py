@@ -1,4 +1,4 @@
-"""Broadcast reads: a consumer reads a topic by offset and carries its own position, so the service stores nothing."""
+"""Broadcast reads: a consumer reads a topic by offset and carries its own position, so the broker stores nothing."""
 
 from __future__ import annotations
 

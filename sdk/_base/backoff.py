@@ -6,7 +6,7 @@ _DOUBLINGS_MAX = 32
 
 
 def at_least_s(wait_s: float) -> float:
-    """Return a wait that the service asked for, plus up to half as jitter."""
+    """Return a wait that the broker asked for, plus up to half as jitter."""
     return wait_s / 2 + jitter(wait_s)
 
 

@@ -57,7 +57,7 @@ class Overtakings:
 
     def __str__(self) -> str:
         certain = f"A later message of the same key has overtaken {self.certain}."
-        possible = f"The service cannot tell whether a later message of the same key has overtaken {self.possible}."
+        possible = f"The broker cannot tell whether a later message of the same key has overtaken {self.possible}."
         return " ".join([certain] * bool(self.certain.count) + [possible] * bool(self.possible.count))
 
 

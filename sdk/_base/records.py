@@ -1,6 +1,6 @@
 """Validates and encodes each message before it is batched.
 
-Any record that the service would reject is rejected here, with the same error, so that one caller's bad record cannot
+Any record that the broker would reject is rejected here, with the same error, so that one caller's bad record cannot
 fail a frame that it shares with others.
 """
 
@@ -103,7 +103,7 @@ def outgoing(
     delay: timedelta | None = None,
     **unknown: Never,
 ) -> Outgoing:
-    """Validate and encode one message. Raises TypeError, or the error that the service would return."""
+    """Validate and encode one message. Raises TypeError, or the error that the broker would return."""
     if unknown:
         valid = ", ".join(MessageOptions.__annotations__)
         raise TypeError(f"Unknown argument {min(unknown)!r}. Beside the call's own, a message takes {valid}.")

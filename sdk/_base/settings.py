@@ -29,7 +29,7 @@ SETTLE_S_MIN = 2.0
 `shutdown_timeout_s`.
 """
 FALLBACK_AFTER_S = 3.0
-"""How long a transaction waits for the service before it uses the outbox. Short, because the caller is blocked."""
+"""How long a transaction waits for the broker before it uses the outbox. Short, because the caller is blocked."""
 CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX = 1_000, 86_400_000
 INBOX_KEEP_MS_MIN = 60_000
 _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
@@ -49,7 +49,7 @@ class Settings:
     client: str
     transport: Transport = NETWORK
     fallback: bool = False
-    """Whether messages go to the outbox while the service is unavailable."""
+    """Whether messages go to the outbox while the broker is unavailable."""
     fallback_after_s: float = FALLBACK_AFTER_S
     compression: Compression | None = None
     cluster: str = ""
@@ -215,7 +215,7 @@ def settings_of(
         raise ConfigurationError(f"shutdown_timeout_s is 0 or more, not {shutdown_timeout_s}.")
     check_after_ms = round(check_after_s * 1000)
     if check_after_ms and not CHECK_AFTER_MS_MIN <= check_after_ms <= CHECK_AFTER_MS_MAX:
-        raise ConfigurationError(f"check_after_s is 1 to 86,400, or 0 for the service's, not {check_after_s}.")
+        raise ConfigurationError(f"check_after_s is 1 to 86,400, or 0 for the broker's, not {check_after_s}.")
     _check_outbox(mode, fallback, fallback_after_s, on_rejected)
     check_compression(compression)
     check_cluster(cluster)

@@ -93,7 +93,7 @@ class Spans:
             return _injected(message, record, span)
 
     def store(self, plain: Callable[[Storable], Flow[None]], work: Storable) -> Flow[None]:
-        """Run the flow that stores a database transaction's messages, in the service or in the outbox."""
+        """Run the flow that stores a database transaction's messages, in the broker or in the outbox."""
         topics = {each.topic for each in work.outgoing}
         links = _links(_context_of_record(messaging_pb2.Record.FromString(each.record)) for each in work.outgoing)
         attributes = {"messaging.batch.message_count": len(work.outgoing)}

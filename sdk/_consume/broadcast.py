@@ -68,7 +68,7 @@ class BroadcastBuffer:
         self.release(self.waiting())
 
     async def close(self, timeout_s: float) -> None:
-        """Do nothing: the service keeps no state for a broadcast consumer."""
+        """Do nothing: the broker keeps no state for a broadcast consumer."""
 
     async def _read_all(self) -> None:
         cluster, node, failures = self._cluster, secrets.randbelow(1 << 16), 0

@@ -83,7 +83,7 @@ class FinalFailures:
                 log.warning("The failure of message %s cannot be reported to %s: %s", message.id, report.topic, error)
 
     async def _last_attempt(self) -> int:
-        """Return the group's `attempts_max` on the topic; if the service does not tell, the last known value."""
+        """Return the group's `attempts_max` on the topic; if the broker does not tell, the last known value."""
         if self._engine.loop.time() >= self._policy_until:
             request = admin_pb2.GetGroupRequest(name=self._spec.group)
             try:

@@ -1,6 +1,6 @@
 """Makes messages wait, without using attempts, while their transaction fails for a reason outside the message.
 
-The reasons are an unreachable or unreadable inbox, a connection that breaks in the handler, and a service that cannot
+The reasons are an unreachable or unreadable inbox, a connection that breaks in the handler, and a broker that cannot
 store what the handler has published. A message may itself break the connection, or crash the database and so break the
 connections of other messages. So a message that keeps losing connections becomes a suspect: it runs alone, and from
 then on each lost connection uses an attempt.

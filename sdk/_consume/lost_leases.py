@@ -30,8 +30,8 @@ UNREACHABLE = (
     "message is delivered again."
 )
 ENDED = (
-    "The client was not late, so the service ended the lease: an earlier message of the key was given back, the topic "
-    "was deleted or purged, the service's clock jumped, or an operator reset the group or restored the cluster."
+    "The client was not late, so the broker ended the lease: an earlier message of the key was given back, the topic "
+    "was deleted or purged, the broker's clock jumped, or an operator reset the group or restored the cluster."
 )
 
 

@@ -78,7 +78,7 @@ def _start_time_ms(start_at: Time) -> int:
 
 
 def filter_text(name: str, given: object) -> str:
-    """Return `tags=` or `where=` as text for the service, which checks the syntax. Raises ConfigurationError."""
+    """Return `tags=` or `where=` as text for the broker, which checks the syntax. Raises ConfigurationError."""
     if given is None:
         return ""
     if not isinstance(given, str):

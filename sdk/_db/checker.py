@@ -31,7 +31,7 @@ FENCE_IDS_MAX = 20
 LOCKED_MAX = 3
 """After this many lock timeouts in one check, the remaining ids are answered UNKNOWN."""
 ANSWER_S = 20.0
-"""The database timeout for one check. The service waits 30 s, and other checks are queued."""
+"""The database timeout for one check. The broker waits 30 s, and other checks are queued."""
 WORK_S = 30.0
 """The database timeout for background work, which is retried later."""
 KEPT_S_MAX = 60.0

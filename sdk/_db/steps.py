@@ -28,7 +28,7 @@ LOCK_TIMEOUT_S = 1
 """How long the INSERT of a fence row waits for a running transaction. MySQL accepts only whole seconds."""
 
 ASKED_MS = 86_400_000
-"""The age range of the markers that a sweep looks up. The service forgets a transaction an hour after its decision, and
+"""The age range of the markers that a sweep looks up. The broker forgets a transaction an hour after its decision, and
 itself checks the transactions that are in doubt. So older markers are left in the table: asking about them would only
 delay the sweep of newer markers.
 """
@@ -199,7 +199,7 @@ def fence(dialect: str, ids: Sequence[str]) -> Steps:
 
 
 def clean_markers(dialect: str, ids: Sequence[str]) -> Plain:
-    """Delete the markers of up to IDS_MAX commits that the service has confirmed."""
+    """Delete the markers of up to IDS_MAX commits that the broker has confirmed."""
     yield from _clean(dialect, schema.COMMITTED, ids)
 
 

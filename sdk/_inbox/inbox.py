@@ -66,7 +66,7 @@ class ConnectionLost(Exception):
 
 
 class SendFailed(Exception):
-    """The service could not store the handler's messages now. `__cause__` is the error that says why."""
+    """The broker could not store the handler's messages now. `__cause__` is the error that says why."""
 
 
 _VERDICTS = (Reject, RetryLater, HandlerTimeout)

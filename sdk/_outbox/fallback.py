@@ -1,6 +1,6 @@
-"""Chooses the delivery path of a database transaction's messages: the service, or the outbox table.
+"""Chooses the delivery path of a database transaction's messages: the broker, or the outbox table.
 
-After the service has been unavailable once, messages go straight to the outbox, so that transactions do not each wait
+After the broker has been unavailable once, messages go straight to the outbox, so that transactions do not each wait
 for a timeout. The outbox shipper detects the recovery. While some shards still lack a leader, only transactions that
 publish to topics on those shards keep using the outbox.
 
@@ -97,23 +97,23 @@ class Outbox:
             raise Deferred(self.group)
 
     def mark_unavailable(self, error: TallyError) -> Deferred:
-        """Record that the service is unavailable and return Deferred. Re-raise an error that a retry cannot fix."""
+        """Record that the broker is unavailable and return Deferred. Re-raise an error that a retry cannot fix."""
         if not error.retryable or isinstance(error, ClosedError):
             raise error
         if not self._unavailable:
-            log.warning("The service cannot be reached; messages go into the outbox until it can: %s", error)
+            log.warning("The broker cannot be reached; messages go into the outbox until it can: %s", error)
         self._unavailable = True
         return Deferred(self.group)
 
     def mark_available(self, held_back: frozenset[str] = frozenset()) -> None:
-        """Record that the service is available, except for the topics in `held_back`."""
+        """Record that the broker is available, except for the topics in `held_back`."""
         if self._unavailable or held_back != self._held_back:
             exception_note = f", except for {len(held_back)} topics with a leaderless shard" if held_back else ""
-            log.info("The service can be reached again%s", exception_note)
+            log.info("The broker can be reached again%s", exception_note)
         self._unavailable = False
         self._held_back = held_back
 
     @property
     def is_fully_available(self) -> bool:
-        """Whether the service is available for all topics."""
+        """Whether the broker is available for all topics."""
         return not self._unavailable and not self._held_back

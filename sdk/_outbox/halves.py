@@ -214,12 +214,12 @@ class HalfShipper:
                 try:
                     await self._settle_one(identity)
                 except UnknownTransaction:
-                    # The service forgets a transaction an hour after its decision. The marker shows that it committed.
+                    # The broker forgets a transaction an hour after its decision. The marker shows that it committed.
                     pass
                 except AlreadyRolledBack as error:
                     # The transaction was rolled back by an operator, or by a check that found no marker. The
                     # application's work did commit, so the rows are kept for inspection.
-                    log.error("Transaction %s of the outbox was rolled back in the service; its rows stay", identity)
+                    log.error("Transaction %s of the outbox was rolled back in the broker; its rows stay", identity)
                     await self._set_aside(numbers, error, identity)
                     continue
                 except TallyError as error:
@@ -281,7 +281,7 @@ def record(dialect: str, held: Round, identities: Sequence[tuple[int, str]]) -> 
 
 
 def delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
-    """Delete the rows of transactions that the service has confirmed."""
+    """Delete the rows of transactions that the broker has confirmed."""
     # Use a READ COMMITTED transaction. Otherwise MySQL takes gap locks, which block the application's inserts.
     yield from begin_watched(dialect)
     delete_from = "DELETE FROM tallymq_outbox"

@@ -63,7 +63,7 @@ class Round:
 
 @dataclass(slots=True)
 class Published:
-    """What a shipper has learned from the service since its last round."""
+    """What a shipper has learned from the broker since its last round."""
 
     numbers: list[int] = field(default_factory=list)
     """The ids of the rows that this shipper has published."""

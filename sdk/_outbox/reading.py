@@ -133,7 +133,7 @@ def newest() -> Generator[Statement, Rows, int]:
 
 
 def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator[Statement, Rows, bool]:
-    """Return whether a row with an id of at most `up_to` still waits for the service's confirmation."""
+    """Return whether a row with an id of at most `up_to` still waits for the broker's confirmation."""
     where = f"producer_group = ? AND refusal IS NULL AND row_id <= ? AND {not_held(holding)}"
     sql = f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1"
     return bool((yield Statement(sql, [group, up_to, *holding])).rows)

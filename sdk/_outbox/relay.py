@@ -61,14 +61,14 @@ WARN_S = 60.0
 TOPICS_AT_ONCE = 32
 """The most topics that are taken over or looked up between two rounds."""
 RETRY_S = 0.1
-"""The shortest pause before a topic that the service has rejected is tried again."""
+"""The shortest pause before a topic that the broker has rejected is tried again."""
 
 
 def warn_of_unshipped_rows(group: str) -> None:
     """Log that a closing client may leave committed messages in the outbox."""
     log.warning(
         "Messages of producer group %s wait in tallymq_outbox, unless another client has shipped them. They go out "
-        'once a client of the group with mode="outbox", or `tallymq relay`, runs and reaches the service',
+        'once a client of the group with mode="outbox", or `tallymq relay`, runs and reaches the broker',
         group,
     )
 
@@ -92,7 +92,7 @@ class Relay:
         self._rows_max = reading.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
         self._failed = False
-        """Whether the last shipment failed at the service, perhaps on only one of its shards."""
+        """Whether the last shipment failed at the broker, perhaps on only one of its shards."""
         self._failures = 0
         self._warn_times: dict[str, float] = {}
         self._skipped_until: dict[str, float] = {}
@@ -276,7 +276,7 @@ class Relay:
         if found is not None and found.rows:
             return await self._ship(found, routes, held_back, cpu_s)
         if must_probe:
-            # The outbox is empty or another shipper holds the lease, so no shipment will show that the service is back.
+            # The outbox is empty or another shipper holds the lease, so no shipment will show that the broker is back.
             self._failed = False
             self._outbox.mark_available(held_back)
         return False

@@ -2,7 +2,7 @@
 
 Invariants:
     - A row is written in the application's transaction, so it exists if and only if that transaction committed.
-    - A row is deleted only after the service has confirmed its message. Until then no message of its key can overtake
+    - A row is deleted only after the broker has confirmed its message. Until then no message of its key can overtake
         it, from any producer group of this database.
 """
 

@@ -44,7 +44,7 @@ def settle(frame: Frame, reply: messaging_pb2.ProduceReply) -> None:
     elif kind == "decide" and len(reply.decide.results) == len(frame.batches):
         _settle_decide(frame, reply.decide)
     else:
-        fail(frame.items, OutcomeUnknown("The service's reply does not match the request."))
+        fail(frame.items, OutcomeUnknown("The broker's reply does not match the request."))
 
 
 def _settle_publish(frame: Frame, reply: messaging_pb2.PublishReply) -> None:

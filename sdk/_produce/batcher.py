@@ -1,4 +1,4 @@
-"""Batches concurrent callers into frames, because the service's cost is mostly per frame.
+"""Batches concurrent callers into frames, because the broker's cost is mostly per frame.
 
 A frame is one request to one shard. It carries many items, each of which is one caller's message or decision.
 
@@ -6,7 +6,7 @@ Each shard and frame kind has a batch accumulator. It sends at once when it has 
 collects items until a reply arrives or a frame is full, with at most WINDOW frames in flight. An accumulator knows
 nothing of streams: it passes each frame to `send`, and the dispatcher calls `finished` when the frame is done.
 
-The service stores frames in the order in which they arrive, and any frame may be rejected and retried by itself. So the
+The broker stores frames in the order in which they arrive, and any frame may be rejected and retried by itself. So the
 order of a key depends on this invariant: at most one frame in flight holds messages of that key.
 """
 
@@ -117,7 +117,7 @@ class Frame:
         self.instance = 0
         self.sequence = 0
         self.clock_ahead_ms = 0
-        """The service clock's offset when the frame's deadline was computed."""
+        """The broker clock's offset when the frame's deadline was computed."""
         self.data = b""
         self.attempts = 0
         self.sent = False
@@ -152,7 +152,7 @@ class Frame:
 
 
 class Hold:
-    """The messages of a topic that wait until the retry time that the service gave. `until` is in loop time."""
+    """The messages of a topic that wait until the retry time that the broker gave. `until` is in loop time."""
 
     def __init__(self, until: float, error: TallyError, fail: Callable[[list[Item], TallyError], None]) -> None:
         self.until = until

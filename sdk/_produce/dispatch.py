@@ -199,7 +199,7 @@ class Dispatcher:
         self._finish(frame)
 
     def _retry_after(self, frame: Frame, rejection: messaging_pb2.Refusal, error: TallyError) -> None:
-        """Make a topic wait as long as the service asked, without blocking the messages of other topics."""
+        """Make a topic wait as long as the broker asked, without blocking the messages of other topics."""
         until = self._loop.time() + at_least_s(rejection.retry_after_ms / 1_000)
         is_batched = frame.is_divisible and frame.kind != "idempotent"
         if is_batched and not frame.maybe_stored and rejection.topic in frame.topics:

@@ -45,9 +45,9 @@ HELD_BYTES_MAX = 64 * 1024 * 1024
 HELD_ITEMS_MAX = 65_536
 SWEEP_S = 0.05
 CLOCK_MARGIN_S = 30.0
-"""Added to frame deadlines, so that a local clock that lags the service's by this much causes no rejections."""
+"""Added to frame deadlines, so that a local clock that lags the broker's by this much causes no rejections."""
 DEADLINE_AHEAD_S_MAX = 870.0
-"""Just under the service's limit of 15 minutes."""
+"""Just under the broker's limit of 15 minutes."""
 
 
 class Engine:
@@ -183,7 +183,7 @@ class Engine:
         if shards is None or is_half_full or self._admission.queues:
             shards = await self._admit(item)
         if not outgoing.key and outgoing.topic in self.routes.ordered_by_key:
-            # Reject it here, or the service would reject the whole frame.
+            # Reject it here, or the broker would reject the whole frame.
             raise refusal_error(Error.KEY_MISSING)
         item.open_ids = open_ids
         self._held_items += 1
@@ -225,7 +225,7 @@ class Engine:
         return self.routes.topics.get(topic, shards)
 
     def _reject_if_on_hold(self, topic: str) -> None:
-        """Fail a message whose topic the service has told to wait. Called once the send buffer is half full.
+        """Fail a message whose topic the broker has told to wait. Called once the send buffer is half full.
 
         This keeps the other half of the buffer free for the topics that can be sent.
         """
@@ -378,7 +378,7 @@ class Engine:
         self._dispatcher.send(frame)
 
     def deadline_ms(self, deadline: float) -> int:
-        """Convert a caller's deadline (loop time) to a frame deadline on the service's clock."""
+        """Convert a caller's deadline (loop time) to a frame deadline on the broker's clock."""
         ahead_s = min(deadline - self.loop.time() + CLOCK_MARGIN_S, DEADLINE_AHEAD_S_MAX)
         return self.routes.clock.deadline_ms(ahead_s)
 
@@ -446,7 +446,7 @@ class Engine:
         for accumulator in list(self._accumulators.values()):
             if late := accumulator.take_expired(now):
                 message = (
-                    f"It was not sent in time: the service is slow or cannot be reached.{self.routes.connect_error}"
+                    f"It was not sent in time: the broker is slow or cannot be reached.{self.routes.connect_error}"
                 )
                 answers.fail(late, Unavailable(message))
             for frame in list(accumulator.in_flight):

@@ -42,7 +42,7 @@ async def refuse_renamed(
 
 
 async def _is_new(cluster: ClusterAccess, spec: ConsumerSpec, timeout_s: float) -> bool:
-    """Return False if the service says that the group has read the topic."""
+    """Return False if the broker says that the group has read the topic."""
     request = pb.GetGroupRequest(name=spec.group)
     try:
         reply = await cluster.call(ADMIN + "GetGroup", request, pb.GetGroupReply, timeout_s)

@@ -259,7 +259,7 @@ class Runtime:
     async def prepare_all(
         self, outgoing: Sequence[Outgoing], timeout_s: float, claim: Claim, opened: dict[int, HalfHandle]
     ) -> None:
-        """Store the half messages of one database transaction, as one service transaction.
+        """Store the half messages of one database transaction, as one broker transaction.
 
         Each handle that needs a decision is added to `opened` as it is stored. If some node does not support
         cross-shard transactions, each half message is its own transaction. They still share one outcome, since their
@@ -320,7 +320,7 @@ class Runtime:
     async def prepare_claimed(self, outgoing: Outgoing, timeout_s: float, claim: Claim) -> HalfHandle:
         """Store a half message that no check may decide while `claim` is held.
 
-        This also opens the check sessions. Without a session, the service would send the check to another client, which
+        This also opens the check sessions. Without a session, the broker would send the check to another client, which
         knows nothing of the claim.
         """
         self._has_claims = True

@@ -1,9 +1,9 @@
 """The flows that commit a database transaction together with its messages.
 
-A transaction takes four steps, in this order: (1) store the half messages in the service, (2) insert a marker row for
+A transaction takes four steps, in this order: (1) store the half messages in the broker, (2) insert a marker row for
 each of them, as the last statements of the transaction, (3) COMMIT the database, (4) send the decisions. The invariant
 is that a marker row becomes visible if and only if the database transaction commits, and only after its half message is
-stored. So if the process fails at any step, the service's check finds the outcome in the marker table.
+stored. So if the process fails at any step, the broker's check finds the outcome in the marker table.
 
 If the half messages cannot be stored and the client has a fallback, step 2 inserts outbox rows instead of markers. A
 half message that was stored after all then has no marker, and its check rolls it back. In outbox mode, the transaction
@@ -382,7 +382,7 @@ def committed(work: UnitOfWork) -> Flow[None]:
 
 
 def withdraw(work: UnitOfWork) -> Flow[None]:
-    """Roll the half messages back, and wait until the service has confirmed the rollbacks. Raises TallyError."""
+    """Roll the half messages back, and wait until the broker has confirmed the rollbacks. Raises TallyError."""
     for handle in work.handles:
         yield from decide(handle, False, work.timeout_s)
 

@@ -1,7 +1,7 @@
 """What the sender's and the receiver's tables say about a message. It only reads.
 
 The order of the reads keeps a message that moves from being missed. A row leaves the source table for the outbox, and
-the outbox only once the service has it. A handler commits before it acknowledges, and a pruner moves its horizon before
+the outbox only once the broker has it. A handler commits before it acknowledges, and a pruner moves its horizon before
 it deletes.
 """
 
@@ -86,7 +86,7 @@ class Tables:
             self._search.note("the sender's database", "It has no outbox that this role can read.")
 
     def read_markers(self, dialect: str) -> Plain:
-        """Find out whether the database has committed the transactions that the service has not."""
+        """Find out whether the database has committed the transactions that the broker has not."""
         for each in self._search.messages:
             if identity := each.transaction_id.hex():
                 yield from require_unfiltered(dialect, MARKERS)
@@ -187,7 +187,7 @@ def _retry(*options: object) -> Step:
 def _for_marker(message: pb.TracedMessage) -> Step:
     identity = message.transaction_id.hex()
     if message.state == pb.MESSAGE_STATE_ROLLED_BACK:
-        return step("The sender has committed it, although the service rolled it back.", "transaction show", identity)
+        return step("The sender has committed it, although the broker rolled it back.", "transaction show", identity)
     reason = "The sender has committed it. If no producer will return, commit it by hand."
     return step(reason, "transaction commit", identity, "--reason", "its marker exists")
 

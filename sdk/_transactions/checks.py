@@ -1,4 +1,4 @@
-"""Answers the service's checks. A check asks for the outcome of a transaction whose decision has not arrived.
+"""Answers the broker's checks. A check asks for the outcome of a transaction whose decision has not arrived.
 
 The first rule that applies gives the answer:
     1. A transaction that is still open or claimed in this process is UNKNOWN. No database is queried.
@@ -90,13 +90,13 @@ class Checks:
     def confirm(self, check: messaging_pb2.Check, commit: int) -> None:
         """Follow a COMMIT answer with an explicit commit decision.
 
-        A marker row may be deleted only after the service has confirmed the commit. The service replies to a decision,
+        A marker row may be deleted only after the broker has confirmed the commit. The broker replies to a decision,
         but not to the answer to a check.
         """
         if self._cleaner is None or self._checker is None or check.topic in self._functions or not commit:
             return
         handles = [_handle(check, bit) for bit in bit_positions(bits_of(commit))]
-        # Delay the decision, so that the service records that the check decided the transaction.
+        # Delay the decision, so that the broker records that the check decided the transaction.
         self._engine.loop.call_later(CONFIRM_S, self._cleaner.commit_soon, handles)
 
     async def _decisions(self, check: messaging_pb2.Check) -> dict[int, Decision]:

@@ -1,8 +1,8 @@
-"""Stores the messages of one database transaction, on any shards, as one transaction of the service.
+"""Stores the messages of one database transaction, on any shards, as one transaction of the broker.
 
 The participant frames are stored first, each naming the coordinator frame. The coordinator frame is stored last and
 lists the participants. Only the coordinator is decided, checked and given a marker row. Messages that fit one frame on
-one shard need only the coordinator. If the client stops before it has stored the coordinator, the service rolls the
+one shard need only the coordinator. If the client stops before it has stored the coordinator, the broker rolls the
 participants back.
 """
 
@@ -25,7 +25,7 @@ from tallymq.types import jitter
 UNSUPPORTED_S = 60.0
 """How long to avoid cross-shard transactions after finding a node that does not support them."""
 PARTICIPANTS_MAX = 1_024
-"""The service's limit on half batches outside the coordinator frame."""
+"""The broker's limit on half batches outside the coordinator frame."""
 RETRY_S = 0.1
 STALE_ROUTE = RESIZED | {Error.SEVERAL_SHARDS}
 """Errors that mean the cached routes of a frame's topics are stale."""

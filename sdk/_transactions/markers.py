@@ -1,8 +1,8 @@
-"""Sends the commits of database transactions, and deletes each marker row only after the service confirms its commit.
+"""Sends the commits of database transactions, and deletes each marker row only after the broker confirms its commit.
 
 A producer that dies in between leaves its marker behind, so old markers are swept periodically. The sweep asks the
-service about each marker, sends the commit if the transaction is still in doubt, and deletes only the markers of
-committed transactions. The service may not know a marker's transaction, because it forgets decisions after an hour or
+broker about each marker, sends the commit if the transaction is still in doubt, and deletes only the markers of
+committed transactions. The broker may not know a marker's transaction, because it forgets decisions after an hour or
 because the marker belongs to another cluster. Such a marker is harmless, and stays.
 """
 
@@ -39,8 +39,8 @@ FENCE_KEPT_MS = 7 * 86_400_000
 after a check has rolled its messages back.
 """
 SWEEP_S = 600.0
-"""The interval between sweeps. It is shorter than the time for which the service remembers decisions, so that a
-leftover marker is found while the service still knows its transaction.
+"""The interval between sweeps. It is shorter than the time for which the broker remembers decisions, so that a
+leftover marker is found while the broker still knows its transaction.
 """
 SWEEP_DELAY_S = 1.0
 """The delay before the first sweep, to keep it out of the way of startup."""
@@ -77,7 +77,7 @@ class MarkerCleaner:
             return
         error = done.exception()
         if isinstance(error, AlreadyRolledBack):
-            log.error("Transaction %s is committed in the database but was rolled back in the service", handle.id)
+            log.error("Transaction %s is committed in the database but was rolled back in the broker", handle.id)
         elif error is None and self._checker is not None:
             self.confirmed(handle.id)
 
@@ -137,7 +137,7 @@ class MarkerCleaner:
             if not page:
                 self._swept = ""
         except TallyError as error:
-            log.info("Old markers cannot be looked up in the service now: %s", error)
+            log.info("Old markers cannot be looked up in the broker now: %s", error)
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.info("Old markers cannot be read now: %s: %s", type(error).__name__, error)
 
@@ -159,10 +159,10 @@ class MarkerCleaner:
             if await checker.run_in_time(partial(steps.durably_committed, ids=[identity])):
                 self.commit_soon([handle_of(found, identity)])
         elif found.state == admin_pb2.TRANSACTION_STATE_ROLLED_BACK:
-            log.error("Transaction %s is committed in the database but was rolled back in the service", identity)
+            log.error("Transaction %s is committed in the database but was rolled back in the broker", identity)
 
     def confirmed(self, identity: str) -> None:
-        """Queue a marker for deletion: the service has confirmed the commit."""
+        """Queue a marker for deletion: the broker has confirmed the commit."""
         if len(self._confirmed) < HELD_MAX:
             self._confirmed.append(identity)
             if len(self._confirmed) >= BATCH:
@@ -177,7 +177,7 @@ class MarkerCleaner:
 
 
 def handle_of(found: admin_pb2.Transaction, identity: str) -> HalfHandle:
-    """Return the handle of a transaction that the service knows."""
+    """Return the handle of a transaction that the broker knows."""
     half = found.handle
     return HalfHandle(
         identity, half.shard, half.index, half.batch, half.record, half.instance, half.sequence, found.queue

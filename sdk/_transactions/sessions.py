@@ -20,11 +20,11 @@ Stream = OpenStream[messaging_pb2.SessionReply]
 
 ANSWERS_AT_ONCE = 4
 CHECKS_MAX = 32
-"""The most unanswered checks that one node may send. This is the backpressure on the service's backlog."""
+"""The most unanswered checks that one node may send. This is the backpressure on the broker's backlog."""
 WAITING_MAX = 256
-"""The most queued checks per session. Further ones are answered UNKNOWN at once, and the service repeats them."""
+"""The most queued checks per session. Further ones are answered UNKNOWN at once, and the broker repeats them."""
 LATE_S = 25.0
-"""A check that was queued for this long is answered UNKNOWN, since the service may repeat it after 30 s."""
+"""A check that was queued for this long is answered UNKNOWN, since the broker may repeat it after 30 s."""
 
 
 class Sessions:
@@ -111,7 +111,7 @@ class Sessions:
             # newer checks.
             is_late = self._engine.loop.time() - asked > LATE_S
             commit, roll_back = (0, 0) if is_late else await self._checks.answer(check)
-        # The reader notices a broken stream, and the service repeats the check.
+        # The reader notices a broken stream, and the broker repeats the check.
         with contextlib.suppress(*BROKEN):
             await self._send_answer(stream, check.check, commit, roll_back)
             self._checks.confirm(check, commit)

@@ -50,7 +50,7 @@ class Bearer:
         return self._value
 
     async def has_replaced(self, rejected: str) -> bool:
-        """Return whether there is another credential to try, after the service has rejected this one."""
+        """Return whether there is another credential to try, after the broker has rejected this one."""
         is_futile = rejected == self._replacement and time.time() < self._replaced_time + REJECTED_S
         if await self.current() == rejected and (self._source.file or (self._source.function and not is_futile)):
             await asyncio.wait([self._load_soon()])

@@ -83,7 +83,7 @@ class Unreachable(ConnectionError):
 
 
 class CredentialReplaced(Unavailable):
-    """The service rejected a stream's credential, and the client has a newer one for the next stream."""
+    """The broker rejected a stream's credential, and the client has a newer one for the next stream."""
 
 
 class StreamCut(ConnectionError):
@@ -389,7 +389,7 @@ def error_of_status(error: GRPCError) -> TallyError:
                 )
             )
     if error.status is Status.RESOURCE_EXHAUSTED and (error.message or "").startswith(OVERSIZE):
-        return refusal_error(Error.BATCH_TOO_LARGE, f"The request is larger than the service takes: {error.message}.")
+        return refusal_error(Error.BATCH_TOO_LARGE, f"The request is larger than the broker takes: {error.message}.")
     if error.message == PROXY_OVERSIZE:
         message = "A proxy between the client and the node rejected the request as too large (HTTP status 413)."
         return refusal_error(Error.BATCH_TOO_LARGE, message, PROXY_OVERSIZE_HINT)
@@ -603,7 +603,7 @@ class NodeChannel:
     def abandon(self) -> None:
         """In a forked child, drop the parent's connection without sending anything.
 
-        The child's copy of the socket must be closed, or the service would not notice when the parent dies.
+        The child's copy of the socket must be closed, or the broker would not notice when the parent dies.
         """
         for protocol in self._channel.live:
             protocol.abandon()

@@ -1,4 +1,4 @@
-"""An estimate of the service's clock, from its replies and the monotonic clock. The local wall clock may be wrong."""
+"""An estimate of the broker's clock, from its replies and the monotonic clock. The local wall clock may be wrong."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ DIFFERENT_MS = 1_000
 """A smaller change of the offset is attributed to network latency."""
 
 
-class ServiceClock:
-    """The service's time in Unix milliseconds. It is the local time until a node has reported its own.
+class BrokerClock:
+    """The broker's time in Unix milliseconds. It is the local time until a node has reported its own.
 
     Any node reports its time in a route reply. A shard leader, which enforces deadlines, reports its time when it
     rejects one. After a leader has corrected the clock, route replies are ignored.
@@ -35,7 +35,7 @@ class ServiceClock:
             self._by_leader = self._by_leader or by_leader
 
     def deadline_ms(self, in_s: float) -> int:
-        """Return the service's time `in_s` seconds from now."""
+        """Return the broker's time `in_s` seconds from now."""
         return self.ahead_ms + _monotonic_ms() + round(in_s * 1000)
 
     def differs(self, ahead_ms: int) -> bool:

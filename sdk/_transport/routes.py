@@ -10,7 +10,7 @@ from functools import cached_property
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
 from tallymq._transport.channel import FORWARDING, PERMISSION_DENIED, UNAUTHENTICATED, Channels
-from tallymq._transport.clock import ServiceClock
+from tallymq._transport.clock import BrokerClock
 from tallymq._transport.fallback import Fallback
 from tallymq._transport.routing.path import Mode, Path
 from tallymq._transport.routing.refresh import Refresh, join
@@ -64,7 +64,7 @@ class Routes:
         self._path = Path(seeds, forwarding)
         self._leaders = LeaderTable()
         self._topics = TopicTable()
-        self.clock = ServiceClock()
+        self.clock = BrokerClock()
         self.watch = RouteWatch(channels, self._pushed, self.refresh_soon)
         self._requests = RouteRequests(channels, self._path, self.watch, self.known, warns=warns)
         self._refresh = Refresh(self._poll)

@@ -30,7 +30,7 @@ COUNT_ONLY = 1
 
 
 class ExtendedAdmin(Admin):
-    """`Admin` with methods that are not public. They leave validation to the service."""
+    """`Admin` with methods that are not public. They leave validation to the broker."""
 
     @operation
     async def survey(self) -> Survey:

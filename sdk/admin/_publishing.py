@@ -20,7 +20,7 @@ from tallymq.proto.request_ids import fingerprint, queue_of_request
 from tallymq.types import Receipt
 
 STORED_ONCE_S = 55.0
-"""A retry within this time is stored once: the service de-duplicates a frame without a deadline for 60 s."""
+"""A retry within this time is stored once: the broker de-duplicates a frame without a deadline for 60 s."""
 ROUTE_TRIES = 3
 """Attempts to choose a queue if the topic's queue count changes meanwhile."""
 
@@ -38,7 +38,7 @@ class Publisher:
         self._queue = self._sequence = 0
         self._shuffle = Shuffle()
         self._queue_count = 0
-        """0 lets the service choose the queue."""
+        """0 lets the broker choose the queue."""
 
     def record(self, body: bytes) -> pb.Record:
         """Return the record of a new message."""

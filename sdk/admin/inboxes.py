@@ -113,7 +113,7 @@ class InboxPruning:
 
     Attributes:
         group: The consumer group.
-        topic: The topic; None if the service does not know the group.
+        topic: The topic; None if the broker does not know the group.
         deleted: The rows that were deleted, or would be.
         before: The earliest horizon of the topic's queues. An unfinished message keeps it from advancing.
         skipped: Why it was not pruned, or not to the end; None if it was.
@@ -164,7 +164,7 @@ class InboxOperations(Caller):
             limit: How many differences the result holds, 0 to 1,000,000. The counts cover all.
             on_difference: Called with each difference, whatever the limit.
             progress: Called with the offsets that were read, and their total.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             The differences, and the ranges that could not be checked.
@@ -215,13 +215,13 @@ class InboxOperations(Caller):
             group: Only this consumer group. By default, all that have rows.
             topic: Only this topic. By default, all that each group reads.
             dry_run: Only count the rows.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             One item for each group and topic.
 
         Raises:
-            UnknownGroup: The service has no such group.
+            UnknownGroup: The broker has no such group.
             UnknownTopic: There is no such topic.
 
         Example:
@@ -243,7 +243,7 @@ class InboxOperations(Caller):
                 except UnknownGroup:
                     if named:
                         raise
-                    done.append(InboxPruning(group=name, topic=None, skipped="the service has no such group"))
+                    done.append(InboxPruning(group=name, topic=None, skipped="the broker has no such group"))
                     continue
                 for each in sorted({queue.topic for queue in queues if topic in (None, queue.topic)}):
                     done.append(await _prune(call, database, name, each, keep_ms, dry_run=dry_run))

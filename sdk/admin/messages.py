@@ -65,7 +65,7 @@ class DeadLetter:
         reason: What the last consumer gave as the reason.
         time: When it became a dead letter.
         overtaken: Whether the group has handled a later message of its key, or will get one before a redrive. The
-            redrive could then overwrite newer data. "unknown" if the service cannot tell.
+            redrive could then overwrite newer data. "unknown" if the broker cannot tell.
     """
 
     message: Message
@@ -83,7 +83,7 @@ class RedriveCount(int):
     Attributes:
         overtaken: How many were overtaken.
         overtaken_ids: The message ids of the first 10,000 of them.
-        maybe_overtaken: For how many the service could not tell.
+        maybe_overtaken: For how many the broker could not tell.
         maybe_overtaken_ids: The message ids of the first 10,000 of them. A server before 0.4.0 names none.
     """
 
@@ -216,7 +216,7 @@ class MessageOperations(Caller):
             reason: Only those whose reason contains this text.
             limit: The page size, 1 to 1,000.
             after: The `next` of the previous page.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             A page of dead letters, by queue and offset. The last page may be empty.
@@ -262,10 +262,10 @@ class MessageOperations(Caller):
             message_id: Only the message with this id.
             reason: Only those whose reason contains this text.
             rate: The most messages per second. By default there is no limit.
-            skip_overtaken: Leave out those that are overtaken, or for which the service cannot tell. They stay dead
+            skip_overtaken: Leave out those that are overtaken, or for which the broker cannot tell. They stay dead
                 letters.
             dry_run: Only count them.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             How many were redriven, or would be: an `int` whose attributes tell which were overtaken.
@@ -315,7 +315,7 @@ class MessageOperations(Caller):
             reason: Only those whose reason contains this text.
             rate: The most messages per second. By default there is no limit.
             dry_run: Only count them.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             How many were deleted, or would be.
@@ -374,7 +374,7 @@ class MessageOperations(Caller):
             queue: The queue.
             until: Keep those that became dead letters later.
             progress: Called on the client's event loop with the counts so far.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             How many were deleted, and how many are left.

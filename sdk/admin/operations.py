@@ -503,7 +503,7 @@ class Operations(
     async def find_messages(
         self, topic: str, key: str, *, since: Time | None = None, limit: int = 100, timeout_s: float | None = None
     ) -> list[Message]:
-        """Find messages by a search key or their key. There is no index: the service reads the topic from `since` on.
+        """Find messages by a search key or their key. There is no index: the broker reads the topic from `since` on.
 
         Args:
             topic: The topic.

@@ -29,7 +29,7 @@ class TracedDelivery:
     Attributes:
         group: The group.
         state: "skipped": the group started after it, or was reset past it. "passed": the group is past it, and the
-            service cannot tell whether a consumer handled it.
+            broker cannot tell whether a consumer handled it.
         attempts: The deliveries of a message that is in flight, retrying or dead.
         time: When its lease ends, its retry is due or it died.
         error: Why its last attempt failed, if that is recorded.
@@ -56,7 +56,7 @@ class TracedDelivery:
 
 @result
 class TracedMessage:
-    """A message that the service has, or remembers.
+    """A message that the broker has, or remembers.
 
     Attributes:
         message_id: Its id.
@@ -175,7 +175,7 @@ class TraceOperations(Caller):
             limit: How many messages at most, 1 to 1,000.
             progress: Called on the client's event loop with the shards and queues that are done, their total, and the
                 number of messages read.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             What was found. A shard or database that fails is listed in `unchecked`.
@@ -204,7 +204,7 @@ class TraceOperations(Caller):
         except Unavailable as error:
             if not tables.rows:
                 raise
-            search.note("the service", error.message)
+            search.note("the broker", error.message)
         await _read(search, "the sender's database", sender if has_sender else None, tables.read_markers)
         await _read(search, "the inbox's database", receiver, tables.read_inbox)
         return _report(search, tables, has_sender=sender is not None, has_inbox=receiver is not None)

@@ -54,7 +54,7 @@ class TransactionHandle:
 
 @result
 class Transaction:
-    """A transaction, as the service knows it.
+    """A transaction, as the broker knows it.
 
     Attributes:
         transaction_id: The id, which is also that of its message.

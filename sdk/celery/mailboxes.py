@@ -28,7 +28,7 @@ MAILBOXES_MAX = 10_000
 """Beyond this many, the least recently used one without a consumer is closed."""
 OWN_READERS_MAX = 16
 """`rpc://` declares a queue for each thread or greenlet. Beyond this many mailboxes, new ones share one reader. That
-gets the results of all processes, whereas the service filters for the others."""
+gets the results of all processes, whereas the broker filters for the others."""
 
 Read = Callable[[str, str | None], Receiver]
 """Begins to read an exchange's broadcasts, all or those with a tag."""

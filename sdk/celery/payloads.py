@@ -27,7 +27,7 @@ EXPIRES = "tallymq_expires_s"
 """The property that holds the Unix time at which a message expires. Celery's workers expire tasks themselves."""
 PRIORITY_MAX = 9
 DELAY_MAX = timedelta(days=365)
-"""Within the service's limit. The worker waits for the rest of a longer delay."""
+"""Within the broker's limit. The worker waits for the rest of a longer delay."""
 
 
 class Delivery(NamedTuple):

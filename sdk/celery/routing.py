@@ -1,4 +1,4 @@
-"""Exchanges and bindings. The service has none, so each process keeps those that it declares or has in `task_queues`.
+"""Exchanges and bindings. The broker has none, so each process keeps those that it declares or has in `task_queues`.
 
 A message is stored in the topic of each lasting queue that it is routed to. A message for a temporary queue is a
 broadcast: it goes to the exchange's topic, and each receiver applies its own bindings. Only a task is stored for a

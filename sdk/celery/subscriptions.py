@@ -103,7 +103,7 @@ class Subscription:
 
 
 def poll(receiver: Receiver) -> Delivery | None:
-    """Return the message of a receiver with `limit=1`. Settling it waits for the service, for the next poll's sake.
+    """Return the message of a receiver with `limit=1`. Settling it waits for the broker, for the next poll's sake.
 
     Raises DecodeError if the message has become a dead letter instead.
     """

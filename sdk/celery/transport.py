@@ -122,7 +122,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         return split_login(uri)[0]
 
     def establish_connection(self) -> Self:
-        """Check the options and the service. Raises ConfigurationError, Unavailable."""
+        """Check the options and the broker. Raises ConfigurationError, Unavailable."""
         self._broker = broker_of(endpoint_of(self.client), options_of(self.client.transport_options))
         # With an outbox, a transaction sends its tasks during an outage too.
         if os.getpid() == _worker_pid or not self._broker.client().settings.has_relay:

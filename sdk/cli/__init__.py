@@ -1,6 +1,6 @@
 """The command line for operators and developers: `tallymq`.
 
-Each noun is a module (`topic.py`, `transaction.py`) that calls the service through `tally.admin`, which
+Each noun is a module (`topic.py`, `transaction.py`) that calls the broker through `tally.admin`, which
 `admin.py` runs, and prints through `printer.py`. Every error becomes a `Failure`, with an exit code from `exits.py`.
 Heavy imports happen only after `main` has installed its Ctrl-C handler.
 """

@@ -350,7 +350,7 @@ def confirm(question: str, *, yes: bool) -> None:
 
 
 def for_each(run: Run, targets: Sequence[str], act: Callable[[str], Item], columns: Sequence[Column]) -> list[Item]:
-    """Act on each target, printing each failure as it happens, and stop once the service is unavailable.
+    """Act on each target, printing each failure as it happens, and stop once the broker is unavailable.
 
     The items of those that succeeded are printed at the end, also after a failure or Ctrl-C. Raises the failure itself
     for a single target, and PartlyDone for several.

@@ -15,7 +15,7 @@ class Exit(IntEnum):
     """The command line is wrong; no server was asked."""
     NOT_FOUND = 3
     REFUSED = 4
-    """The service or this program rejected the request."""
+    """The broker or this program rejected the request."""
     UNAVAILABLE = 5
     """No server answered in time, or none can serve the request now. A retry may help."""
     NOT_ALLOWED = 6

@@ -29,7 +29,7 @@ LINES_COLUMNS = (
 
 
 def publish_one(run: Run, publisher: Publisher, body: bytes, *, is_routed: bool) -> Receipt:
-    """Store one message. Unless it `is_routed` by a key or a request id, the service chooses its queue."""
+    """Store one message. Unless it `is_routed` by a key or a request id, the broker chooses its queue."""
     publisher.batch.append(record := publisher.record(body))
     _check_size(record.ByteSize())
     if is_routed:

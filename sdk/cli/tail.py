@@ -68,7 +68,7 @@ class Tail:
                 yield from delivery_items(delivery)
 
     def follow(self) -> None:
-        """Print new messages until Ctrl-C, retrying while the service is unavailable."""
+        """Print new messages until Ctrl-C, retrying while the broker is unavailable."""
         was_answered = True
         while True:
             try:

@@ -24,7 +24,7 @@ from tallymq.cli.values import duration, duration_between, length, rate, show_du
 from tallymq.proto.refusals import Error
 
 QUEUES_DEFAULT = 4
-"""What the service gives a topic that is created without --queues."""
+"""What the broker gives a topic that is created without --queues."""
 _CLASSES = click.Choice([*TOPIC_CLASSES.values()])
 _window = duration_between(duration("1m"), duration("7d"))
 _CLASS_HELP = "An overloaded node sheds bulk topics first, normal ones only to protect critical ones."

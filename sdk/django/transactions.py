@@ -134,7 +134,7 @@ class _Written(Stored, Withdrawable):
         """Roll the half message back. The savepoint still existed, so nothing has committed since the message.
 
         With pg_xact_status there is no marker row, and a check sees only the outcome of the whole transaction. So this
-        waits until the service has confirmed the rollback. If that fails, closing the connection keeps the transaction
+        waits until the broker has confirmed the rollback. If that fails, closing the connection keeps the transaction
         from committing, whichever block catches the error. After the rollback of TestCase's own savepoint, nothing
         commits anyway.
         """
@@ -278,7 +278,7 @@ def atomic(function: Any = None, /, *, savepoint: bool = True, durable: bool = F
     """Like django.db.transaction.atomic on the alias `DATABASE`, but its COMMIT also sends the published messages.
 
     Use it as a context manager or a decorator. Half messages are stored just before COMMIT, so a rollback never
-    contacts the service, and a message that cannot be stored rolls the transaction back. Nested blocks, including
+    contacts the broker, and a message that cannot be stored rolls the transaction back. Nested blocks, including
     Django's own, are savepoints.
 
     Args:

@@ -2,7 +2,7 @@
 
 It prints "begin" and "end" around the measurement, then the result as one line of JSON: `operations`, `body_bytes`,
 `seconds`, `client_cpu_s`, `latencies_us` as [time, count], `unsent`, `failures` by name, and `last_failure`. If the
-service cannot be used, it prints `{"error": ...}` and exits with 1. SIGTERM or Ctrl-C ends the run early with a result.
+broker cannot be used, it prints `{"error": ...}` and exits with 1. SIGTERM or Ctrl-C ends the run early with a result.
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class Latencies:
     def corrected(self) -> Latencies:
         """Return the latencies of a closed loop, corrected for coordinated omission.
 
-        A waiting caller sends nothing, so a pause of the service shows in only one of its operations. This adds the
+        A waiting caller sends nothing, so a pause of the broker shows in only one of its operations. This adds the
         operations that it would have sent, one per median latency, each as late as it would have been.
         """
         # The second bounds the work where one operation took a million times as long as the others.

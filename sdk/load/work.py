@@ -90,7 +90,7 @@ class Load:
     async def run(self, announce: Callable[[str], None]) -> Found:
         """Warm up, measure, and return the result. `announce` is called when the measurement begins and ends.
 
-        Raises TallyError if the service cannot be used, or too many operations failed.
+        Raises TallyError if the broker cannot be used, or too many operations failed.
         """
         one = {"publish": self._publish, "transactions": self._transact, "end-to-end": self._publish_and_wait}[
             self.offer.kind

@@ -1,4 +1,4 @@
-"""An in-process broker for tests: `Tally("memory://")`. It runs the service's own state machine, `tallymq.txn`.
+"""An in-process broker for tests: `Tally("memory://")`. It runs the server's own state machine, `tallymq.txn`.
 
 Frames, batching, retries, checks, leases, marker rows and the inbox are real. Durability, replication and TLS are
 absent. See docs/testing.md.

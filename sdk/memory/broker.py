@@ -90,8 +90,8 @@ class Broker:
         bytes_max: The storage limit. Further messages are rejected with `MemoryFull`.
         queues: The number of queues of a topic that is created on first use.
         make_topics: If false, topics must be created first, as on a cluster.
-        check_after_s: When an undecided transaction is first checked, as the service's setting.
-        orphan_after_s: How long after a producer disconnects its group is asked instead, as the service's setting.
+        check_after_s: When an undecided transaction is first checked, as the server's setting.
+        orphan_after_s: How long after a producer disconnects its group is asked instead, as the server's setting.
 
     Raises:
         ConfigurationError: An argument is invalid, or the name is in use.
@@ -406,7 +406,7 @@ def broker_of(client: _Client) -> Broker:
     """
     found = client.settings.transport.owner
     if not isinstance(found, Broker):
-        raise ConfigurationError("This client uses a service, not a broker in memory.", hint=f"Use {MEMORY}.")
+        raise ConfigurationError("This client uses a cluster, not a broker in memory.", hint=f"Use {MEMORY}.")
     return found
 
 

@@ -1,4 +1,4 @@
-"""Schedules the checks of transactions in doubt, with the service's backoff but without jitter.
+"""Schedules the checks of transactions in doubt, with the server's backoff but without jitter.
 
 The instance that prepared a transaction is asked while it has a session. Once it has had none for `orphan_after_ms`,
 any producer of the group is asked.
@@ -52,7 +52,7 @@ class Session:
 
     @property
     def who(self) -> str:
-        """The producer's description, in the service's format."""
+        """The producer's description, in the server's format."""
         assert self.hello is not None
         client = f" ({self.hello.client})" if self.hello.client else ""
         return f"instance {self.hello.instance:016x} at {self._state.node}{client}"

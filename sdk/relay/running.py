@@ -38,7 +38,7 @@ def prepare(dialect: str, table: Table) -> Generator[Statement, Rows, str]:
 def run_relay(client: Tally, database: Database, table: Table, listener: socket.socket | None) -> None:
     """Relay until SIGTERM or Ctrl-C, and then close the client, which must have an outbox in `database`.
 
-    The service need not be available. Raises ConfigurationError if the client's own tables are missing.
+    The broker need not be available. Raises ConfigurationError if the client's own tables are missing.
     """
     end = threading.Event()
     stack = contextlib.AsyncExitStack()

@@ -20,10 +20,10 @@ from tallymq.types import Message, Reject, utc_time
 
 CALL_S = 5.0
 CLOCK_SKEW_MS = 600_000
-"""How far the starter's clock may be ahead of the service's."""
+"""How far the starter's clock may be ahead of the broker's."""
 PAGE_MIN, PAGE_MAX = 16, 1_000
 READ_MAX = 5_000
-"""The most messages that one search reads from a queue. The service filters by key, so it limits only keyless ones."""
+"""The most messages that one search reads from a queue. The broker filters by key, so it limits only keyless ones."""
 SCANNED_S = 30.0
 """How long a `Scanned` range is used and extended."""
 

@@ -65,7 +65,7 @@ def log_risks(sink: Sink) -> None:
 def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.socket | None) -> None:
     """Consume until SIGTERM or Ctrl-C, and then close the client, whose only consumer is the sink.
 
-    It waits for a service that is unavailable. Raises TallyError if the service refuses the consumer.
+    It waits for a broker that is unavailable. Raises TallyError if the broker refuses the consumer.
     """
     (spec,) = client.consumers
     metrics = Metrics(spec.topic, spec.group)
@@ -119,6 +119,6 @@ def _join(client: Tally, database: Database) -> bool:
     except TallyError as error:
         if not error.retryable:
             raise
-        log.warning("Waiting for the service: %s", error)
+        log.warning("Waiting for the broker: %s", error)
         return False
     return True

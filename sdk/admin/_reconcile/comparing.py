@@ -1,7 +1,7 @@
 """Walks a topic and compares each message with the group's inbox, and with the sender's keys if there are any.
 
 The order of the reads makes it exact under load. A handler commits before it acknowledges, so the inbox is asked after
-the service. A pruner commits its horizon before it deletes, so the horizons are read last. A sender commits before its
+the broker. A pruner commits its horizon before it deletes, so the horizons are read last. A sender commits before its
 message is visible, so its keys are read before the topic to find unsent ones, and after it to find unrecorded ones.
 """
 
@@ -206,7 +206,7 @@ class Comparison:
             await self._found.match(queue, [each for each in messages if not each.redriven])
 
     async def _add_outbox_ids(self, queue: int, messages: Sequence[pb.ScannedMessage]) -> None:
-        """Ask again for these few, because an outbox id makes the service read the stored record."""
+        """Ask again for these few, because an outbox id makes the broker read the stored record."""
         wanted = {each.offset: each for each in messages}
         while wanted:
             page = await self._scan(queue, min(wanted), with_outbox_ids=True)

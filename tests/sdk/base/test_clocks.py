@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from tallymq import AsyncTally
-from tallymq._transport.clock import ServiceClock
+from tallymq._transport.clock import BrokerClock
 from tallymq.proto import admin_pb2
 from tallymq.service.server.node import now_ms
 from tests.service.running import SECONDS, Running, running
@@ -49,12 +49,12 @@ async def test_the_leaders_time_corrects_an_offset_learned_from_another_node(
     async with running(tmp_path, instant=True) as node:
         await node.create_topic(queue_count=1)
         node.host.now_ms = lambda: now_ms() + wrong_s * 1_000
-        told = ServiceClock.reported
+        told = BrokerClock.reported
 
-        def told_wrong(self: ServiceClock, time_ms: int, *, by_leader: bool) -> None:
+        def told_wrong(self: BrokerClock, time_ms: int, *, by_leader: bool) -> None:
             told(self, time_ms if by_leader else now_ms(), by_leader=by_leader)
 
-        monkeypatch.setattr(ServiceClock, "reported", told_wrong)
+        monkeypatch.setattr(BrokerClock, "reported", told_wrong)
         async with AsyncTally(f"tally://{node.node.address}", group="bank-a") as tally:
             for body in (b"a", b"b"):
                 await tally.publish("transfers", body)
@@ -63,7 +63,7 @@ async def test_the_leaders_time_corrects_an_offset_learned_from_another_node(
 
 def test_the_leaders_time_takes_precedence_over_other_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tallymq._transport.clock._monotonic_ms", lambda: 1_000)
-    clock = ServiceClock()
+    clock = BrokerClock()
     clock.reported(0, by_leader=False)
     assert abs(clock.deadline_ms(0) - now_ms()) < 60_000
     clock.reported(5_000, by_leader=False)
