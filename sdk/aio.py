@@ -374,6 +374,13 @@ class AsyncTally(Registry):
         Raises:
             ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
             TallyError: The broker was unavailable or rejected a consumer.
+
+        Example:
+            await tally.start()
+            try:
+                await server.serve_forever()
+            finally:
+                await tally.close()
         """
         self._asked_to_start = len(self.consumers)
         self._require_check_source()
@@ -387,6 +394,13 @@ class AsyncTally(Registry):
 
         Raises:
             TallyError: See `start`.
+
+        Example:
+            @tally.consumer("greetings", group="printers")
+            async def show(message: Message) -> None:
+                print(message.text())
+
+            await tally.run()
         """
         end = self._end = asyncio.Event()
         loop = asyncio.get_running_loop()
@@ -398,7 +412,14 @@ class AsyncTally(Registry):
             await self.close()
 
     async def close(self) -> None:
-        """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent."""
+        """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.
+
+        Example:
+            try:
+                await tally.publish("greetings", "hello")
+            finally:
+                await tally.close()
+        """
         self._closed = True
         self._warn_of_idle_consumers()
         if self._end is not None:
@@ -486,7 +507,14 @@ class AsyncTally(Registry):
 
 
 class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransaction", None]):
-    """A database transaction and its messages. `AsyncTally.transaction` creates it."""
+    """A database transaction and its messages. `AsyncTally.transaction` creates it.
+
+    Example:
+        async with tally.transaction(connection) as tx:
+            await connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
+            tx.publish("transfers", {"amount": 100})
+        print(tx.message_ids)
+    """
 
     def __init__(self, tally: AsyncTally, work: UnitOfWork) -> None:
         super().__init__(work, tally.settings, tally._transactions)
@@ -544,7 +572,13 @@ class AsyncTransaction(BaseTransaction, AbstractAsyncContextManager["AsyncTransa
 
 
 class AsyncHalf(BaseHalf):
-    """A half message from `AsyncTally.prepare`. The first decision is final."""
+    """A half message from `AsyncTally.prepare`. The first decision is final.
+
+    Example:
+        half = await tally.prepare("transfers", {"amount": 100})
+        await ledger.debit(100, transaction=half.id)
+        await half.commit()
+    """
 
     def __init__(self, tally: AsyncTally, handle: HalfHandle, claim: Claim) -> None:
         super().__init__(handle, claim)
@@ -559,6 +593,10 @@ class AsyncHalf(BaseHalf):
         Raises:
             AlreadyRolledBack: It was rolled back earlier.
             OutcomeUnknown: No reply came in time. Calling again is safe.
+
+        Example:
+            if await debit(100):
+                await half.commit()
         """
         await self._tally._drive(self._decide(True, self._tally._timeout(timeout_s)))
 
@@ -571,5 +609,9 @@ class AsyncHalf(BaseHalf):
         Raises:
             AlreadyCommitted: It was committed earlier.
             OutcomeUnknown: No reply came in time. Calling again is safe.
+
+        Example:
+            if not await debit(100):
+                await half.rollback()
         """
         await self._tally._drive(self._decide(False, self._tally._timeout(timeout_s)))

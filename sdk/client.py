@@ -424,6 +424,13 @@ class Tally(Registry):
         Raises:
             ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
             TallyError: The broker was unavailable or rejected a consumer.
+
+        Example:
+            tally.start()
+            try:
+                server.serve_forever()
+            finally:
+                tally.close()
         """
         self._asked_to_start = len(self.consumers)
         self._require_check_source()
@@ -436,6 +443,13 @@ class Tally(Registry):
 
         Raises:
             TallyError: See `start`.
+
+        Example:
+            @tally.consumer("greetings", group="printers")
+            def show(message: Message) -> None:
+                print(message.text())
+
+            tally.run()
         """
         with on_sigterm(self._end.set):
             try:
@@ -448,7 +462,14 @@ class Tally(Registry):
                 self.close()
 
     def close(self) -> None:
-        """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent."""
+        """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.
+
+        Example:
+            try:
+                tally.publish("greetings", "hello")
+            finally:
+                tally.close()
+        """
         self._end.set()
         self._warn_of_idle_consumers()
         self._host.close()
@@ -470,7 +491,14 @@ class Tally(Registry):
 
 
 class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
-    """A database transaction and its messages. `Tally.transaction` creates it."""
+    """A database transaction and its messages. `Tally.transaction` creates it.
+
+    Example:
+        with tally.transaction(connection) as tx:
+            connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
+            tx.publish("transfers", {"amount": 100})
+        print(tx.message_ids)
+    """
 
     def __init__(self, tally: Tally, work: UnitOfWork) -> None:
         super().__init__(work, tally.settings, tally._transactions)
@@ -532,7 +560,13 @@ class Transaction(BaseTransaction, AbstractContextManager["Transaction", None]):
 
 
 class Half(BaseHalf):
-    """A half message from `Tally.prepare`. The first decision is final."""
+    """A half message from `Tally.prepare`. The first decision is final.
+
+    Example:
+        half = tally.prepare("transfers", {"amount": 100})
+        ledger.debit(100, transaction=half.id)
+        half.commit()
+    """
 
     def __init__(self, tally: Tally, handle: HalfHandle, claim: Claim) -> None:
         super().__init__(handle, claim)
@@ -547,6 +581,10 @@ class Half(BaseHalf):
         Raises:
             AlreadyRolledBack: It was rolled back earlier.
             OutcomeUnknown: No reply came in time. Calling again is safe.
+
+        Example:
+            if debit(100):
+                half.commit()
         """
         self._tally._drive(self._decide(True, self._tally._timeout(timeout_s)))
 
@@ -559,5 +597,9 @@ class Half(BaseHalf):
         Raises:
             AlreadyCommitted: It was committed earlier.
             OutcomeUnknown: No reply came in time. Calling again is safe.
+
+        Example:
+            if not debit(100):
+                half.rollback()
         """
         self._tally._drive(self._decide(False, self._tally._timeout(timeout_s)))

@@ -153,6 +153,11 @@ class SimulatedCrash(BaseException):
     """Raised at the point where a test told the in-memory broker to simulate a crash.
 
     It is not an `Exception`, so `except Exception` blocks do not run, just as after a real kill.
+
+    Example:
+        broker.crash_after("database_commit")
+        with pytest.raises(SimulatedCrash):
+            transfer(tally)
     """
 
 

@@ -80,6 +80,13 @@ class ReceivedMessage(_HeldMessage):
 
     The first of these calls counts, and later ones do nothing. They work in any thread and return at once: the outcome
     is sent in the background, and before the loop ends or `close()` returns.
+
+    Example:
+        for message in tally.receive("jobs", group="workers"):
+            if run(message.json()):
+                message.ack()
+            else:
+                message.nack()
     """
 
     __slots__ = ()
@@ -143,27 +150,50 @@ class ReceivedMessage(_HeldMessage):
 
 
 class AsyncReceivedMessage(_HeldMessage):
-    """A `Message` from `AsyncTally.receive`. Its methods are those of `ReceivedMessage`; awaiting them is optional."""
+    """A `Message` from `AsyncTally.receive`. Its methods are those of `ReceivedMessage`; awaiting them is optional.
+
+    Example:
+        async for message in tally.receive("jobs", group="workers"):
+            await run(message.json())
+            await message.ack()
+    """
 
     __slots__ = ()
 
     def ack(self) -> Awaitable[None]:
-        """Acknowledge the message. See `ReceivedMessage.ack`."""
+        """Acknowledge the message. See `ReceivedMessage.ack`.
+
+        Example:
+            await message.ack()
+        """
         self._settle(None)
         return Done()
 
     def nack(self, *, delay: Duration | float | None = None, reason: str = "nack()") -> Awaitable[None]:
-        """Fail this attempt. See `ReceivedMessage.nack`."""
+        """Fail this attempt. See `ReceivedMessage.nack`.
+
+        Example:
+            await message.nack(delay="30s", reason="rate limited")
+        """
         self._settle(_nack(delay, reason))
         return Done()
 
     def reject(self, reason: str = "rejected") -> Awaitable[None]:
-        """Make the message a dead letter at once. See `ReceivedMessage.reject`."""
+        """Make the message a dead letter at once. See `ReceivedMessage.reject`.
+
+        Example:
+            await message.reject("no such account")
+        """
         self._settle(Nack(reason=cut_reason(str(reason)), dead_letter=True))
         return Done()
 
     def release(self) -> Awaitable[None]:
-        """Give the message back unhandled. See `ReceivedMessage.release`."""
+        """Give the message back unhandled. See `ReceivedMessage.release`.
+
+        Example:
+            if shutting_down:
+                await message.release()
+        """
         self._release()
         return Done()
 
@@ -172,6 +202,12 @@ class Receiver:
     """An iterator over a topic's messages, from `Tally.receive`. Several threads may share it.
 
     Dropping it, as leaving a `for` loop does, is the same as `stop`. Leaving a `with` block is the same as `close`.
+
+    Example:
+        with tally.receive("jobs", group="workers") as messages:
+            for message in messages:
+                run(message.json())
+                message.ack()
     """
 
     _puller: Puller | None = None
@@ -202,7 +238,13 @@ class Receiver:
             self._puller.stop_soon()
 
     def close(self) -> None:
-        """Stop, fail the attempt of each message that is not settled, and wait until all outcomes are sent."""
+        """Stop, fail the attempt of each message that is not settled, and wait until all outcomes are sent.
+
+        Example:
+            messages = tally.receive("jobs", group="workers")
+            next(messages).ack()
+            messages.close()
+        """
         self._run(Puller.close)
 
     def _run(self, step: Callable[[Puller], Awaitable[Any]]) -> Any:  # noqa: ANN401 - the step's result
@@ -230,6 +272,12 @@ class AsyncReceiver:
 
     It subscribes at `async with` or at the first iteration. Dropping it, as leaving an `async for` loop does, is the
     same as `stop`. Leaving an `async with` block is the same as `close`. Cancelling a wait for a message loses nothing.
+
+    Example:
+        async with tally.receive("jobs", group="workers") as messages:
+            async for message in messages:
+                await run(message.json())
+                await message.ack()
     """
 
     def __init__(self, drive: Callable[[Flow[Any]], Coroutine[Any, Any, Any]], spec: PullSpec) -> None:
@@ -252,13 +300,24 @@ class AsyncReceiver:
         return _held(AsyncReceivedMessage, taken, self._spec, began_ns)
 
     def stop(self) -> None:
-        """End the loop and release the prefetched messages. See `Receiver.stop`."""
+        """End the loop and release the prefetched messages. See `Receiver.stop`.
+
+        Example:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, messages.stop)
+        """
         self._is_stopped = True
         if self._puller is not None:
             self._puller.stop_soon()
 
     async def close(self) -> None:
-        """Stop, fail the attempt of each message that is not settled, and wait until all outcomes are sent."""
+        """Stop, fail the attempt of each message that is not settled, and wait until all outcomes are sent.
+
+        Example:
+            messages = tally.receive("jobs", group="workers")
+            message = await anext(messages)
+            await message.ack()
+            await messages.close()
+        """
         self.stop()
         await self._run(Puller.close)
 

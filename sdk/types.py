@@ -60,7 +60,11 @@ CONTENT_TYPE = "content-type"
 
 
 class Decision(Enum):
-    """The answer of an `@check` function: the outcome of the work behind a half message."""
+    """The answer of an `@check` function: the outcome of the work behind a half message.
+
+    Example:
+        answer = Decision.COMMIT if was_debited else Decision.ROLLBACK
+    """
 
     COMMIT = "commit"
     ROLLBACK = "rollback"
@@ -69,7 +73,12 @@ class Decision(Enum):
 
 
 class DeliveryPath(Enum):
-    """How the messages of a database transaction were sent. OUTBOX occurs only if the client has an outbox."""
+    """How the messages of a database transaction were sent. OUTBOX occurs only if the client has an outbox.
+
+    Example:
+        if tx.delivery_path is DeliveryPath.OUTBOX:
+            print("The messages wait in the outbox.")
+    """
 
     SERVICE = "service"
     """Stored in the broker before the database committed."""
@@ -92,6 +101,10 @@ class Receipt:
         offset: The position in the queue. None while a delayed message waits for its delivery time.
         duplicate: Whether an earlier call with the same `request_id` stored the message. The other fields then describe
             that earlier message.
+
+    Example:
+        receipt = tally.publish("greetings", "hello")
+        print(receipt.id, receipt.offset)
     """
 
     id: str
@@ -199,6 +212,9 @@ class SubscribeOptions(TypedDict, total=False):
         where: The group gets only messages whose headers meet this SQL-92 condition: "region = 'eu' AND amount > 100".
         broadcast: Get every message, by default from the start of this consumer on, without a group. Nothing is
             acknowledged, retried or remembered, and the filter is this consumer's own.
+
+    Example:
+        tally.receive("jobs", group="workers", retry=Retry(5, "1s..1m"), lease_s=120)
     """
 
     retry: Retry | None
@@ -298,6 +314,9 @@ class _Readable:
 
         Raises:
             DecodeError: The body is not JSON.
+
+        Example:
+            amount = message.json()["amount"]
         """
         try:
             return json.loads(self.body)
@@ -309,6 +328,9 @@ class _Readable:
 
         Raises:
             DecodeError: The body is not UTF-8.
+
+        Example:
+            print(message.text())
         """
         try:
             return self.body.decode("utf-8")
@@ -322,7 +344,7 @@ class _Readable:
     def as_(self, target: object, /) -> Any: ...  # noqa: ANN401 - a union or another annotation that is not a class
 
     def as_(self, target: Any, /) -> Any:
-        """Decode and validate the body, for example `message.as_(Transfer)` or `message.as_(list[Decimal])`.
+        """Decode and validate the body.
 
         Args:
             target: A dataclass, a pydantic model or another type annotation. `bytes` gives the raw body, and `str`
@@ -334,6 +356,10 @@ class _Readable:
         Raises:
             DecodeError: The body does not fit. The error names the field and never quotes the body.
             TypeError: `target` is not a type that JSON can be decoded into.
+
+        Example:
+            transfer = message.as_(Transfer)
+            prices = message.as_(list[Decimal])
         """
         from tallymq._decoding import Mismatch, decode
 
@@ -393,6 +419,11 @@ class Message(_Readable):
             change with it.
         origin: The cluster that a mirror copied it from, with the same `id`; empty if it was published here.
         repeat: Whether the message comes from a redrive or a repair: see `Repeat`.
+
+    Example:
+        @tally.consumer("transfers", group="audit")
+        def show(message: Message) -> None:
+            print(message.key, message.attempt, message.json())
     """
 
     offset: int
@@ -422,6 +453,11 @@ class HalfMessage(_Readable):
     Attributes:
         attempt: The number of this check, from 1.
         prepared_time: When the half message was stored.
+
+    Example:
+        @tally.check("transfers")
+        def was_debited(half: HalfMessage) -> Decision:
+            return Decision.COMMIT if ledger.has(half.key) else Decision.ROLLBACK
     """
 
     prepared_time: datetime

@@ -42,7 +42,12 @@ CHECKS = (
 
 @dataclass(frozen=True)
 class Finding:
-    """One problem or notice: what is wrong, and what to do."""
+    """One problem or notice: what is wrong, and what to do.
+
+    Example:
+        for finding in tally.admin.cluster_health().findings:
+            print(finding.severity, finding.message, finding.action)
+    """
 
     check: str
     severity: str
@@ -56,6 +61,10 @@ class ZoneLoss:
     """What the loss of one zone would take.
 
     `whole_shards` have all their voters there; `stopped_shards`, which include those, would lose their quorum.
+
+    Example:
+        for loss in tally.admin.cluster_health().zones:
+            print(loss.zone, loss.stopped_shards)
     """
 
     zone: str

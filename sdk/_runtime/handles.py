@@ -57,6 +57,11 @@ class BaseTransaction(Forkable):
             ConfigurationError: It was called outside the `with` block.
             Refused: The message exceeds a limit, or the topic name is invalid.
             TypeError: An argument has the wrong type.
+
+        Example:
+            with tally.transaction(connection) as tx:
+                connection.execute("UPDATE account SET balance = balance - 100 WHERE id = 1")
+                tx.publish("transfers", {"to": "hanmeimei", "amount": 100}, key="hanmeimei")
         """
         self._require_open()
         with self._transactions.publishing(self._work.connection):

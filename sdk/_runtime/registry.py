@@ -309,6 +309,10 @@ class Registry(ABC):
 
         Raises:
             ConfigurationError: The session is not bound to this client.
+
+        Example:
+            session.commit()
+            print(tally.delivery_path(session))
         """
         if (binding := self._transactions.binding_of(session)) is None:
             raise _not_bound(session)

@@ -42,6 +42,9 @@ class Grant:
         kind: "topic", "consumer_group", "producer_group", "mqtt_topic", "tenant" or "cluster".
         pattern: A name; for topics and groups also a prefix followed by `*`. Empty for the cluster. For
             "mqtt_topic", a topic filter that may contain `${client_id}` and `${username}`.
+
+    Example:
+        tally.admin.add_grants("billing", [Grant("publish", "topic", "invoices*")])
     """
 
     permission: str
@@ -50,7 +53,11 @@ class Grant:
 
     @classmethod
     def of_role(cls, role: str, kind: str, pattern: str = "") -> list[Self]:
-        """Return the grants that a "producer", "consumer", "viewer" or "admin" needs on a resource, if any."""
+        """Return the grants that a "producer", "consumer", "viewer" or "admin" needs on a resource, if any.
+
+        Example:
+            tally.admin.add_grants("billing", Grant.of_role("consumer", "topic", "orders"))
+        """
         if role not in ROLES:
             raise ConfigurationError(f"role is one of {', '.join(ROLES)}, not {role!r}.")
         permissions = ROLES[role].get("wide" if kind in ("tenant", "cluster") else kind, ())
@@ -64,6 +71,11 @@ class AccessKey:
     Attributes:
         key_id: The public part.
         secret: The secret part. Unless the key is for signing, only its digest is sent.
+
+    Example:
+        key = AccessKey.generate()
+        vault.store(key.key_id, key.secret)
+        tally.admin.create_user("billing", key)
     """
 
     key_id: str
@@ -71,7 +83,11 @@ class AccessKey:
 
     @classmethod
     def generate(cls) -> Self:
-        """Return a new key."""
+        """Return a new key.
+
+        Example:
+            key = AccessKey.generate()
+        """
         return cls(*generate_key())
 
     @property
@@ -100,6 +116,10 @@ class UserKey:
         key_id: Its id.
         created_time: When it was created.
         expires_time: When it stops working; None for never.
+
+    Example:
+        for key in tally.admin.describe_user("billing").keys:
+            print(key.key_id, key.expires_time)
     """
 
     key_id: str
@@ -117,6 +137,10 @@ class User:
         keys: Its keys, oldest first.
         grants: Its grants.
         suspended_time: Since when it is suspended; None if it is not.
+
+    Example:
+        for user in tally.admin.list_users():
+            print(user.name, user.grants)
     """
 
     name: str
@@ -136,6 +160,10 @@ class AuthStatus:
         credential: The id of its access key, "jwt" or "certificate".
         grants: Its grants.
         administrators: The cluster's administrators, if the caller may manage users.
+
+    Example:
+        status = tally.admin.auth_status()
+        print(status.mode, status.principal)
     """
 
     mode: AuthMode
@@ -152,6 +180,10 @@ class PermissionCheck:
     Attributes:
         granted: The answer.
         mode: The mode, which decides whether a missing grant matters.
+
+    Example:
+        check = tally.admin.check_permission(Grant("publish", "topic", "invoices"), name="billing")
+        print(check.granted, check.mode)
     """
 
     granted: bool

@@ -32,6 +32,10 @@ class AuditRecord:
         denied: Whether it is a denial, also one of audit-only mode.
         count: How many calls it stands for.
         last_time: When the change ended, or about the time of the last denial.
+
+    Example:
+        for record in tally.admin.list_audit_records(since="1d ago"):
+            print(record.user, record.action, record.result)
     """
 
     time: datetime | None

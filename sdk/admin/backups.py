@@ -34,6 +34,10 @@ class Backup:
         version: The software version of a node.
         shards: The number of shards.
         size_bytes: The size of its files, including those that it shares with other backups.
+
+    Example:
+        for backup in tally.admin.list_backups("/mnt/backups"):
+            print(backup.id, backup.size_bytes)
     """
 
     id: str
@@ -52,6 +56,10 @@ class BackupRun:
         backup: The backup.
         read_bytes: What was read from the nodes.
         written_bytes: What was added to the storage.
+
+    Example:
+        run = tally.admin.create_backup("/mnt/backups")
+        print(run.backup.id, run.written_bytes)
     """
 
     backup: Backup
@@ -67,6 +75,10 @@ class BackupPruning:
         deleted: The ids of the backups.
         kept: How many remain.
         freed_bytes: The size of the files that no remaining backup needs.
+
+    Example:
+        pruning = tally.admin.prune_backups("/mnt/backups", keep=7, dry_run=True)
+        print(pruning.deleted, pruning.freed_bytes)
     """
 
     deleted: tuple[str, ...]

@@ -28,6 +28,10 @@ class StoredMessage:
         keys: Its search keys.
         headers: Its headers.
         body: Its body.
+
+    Example:
+        stored = tally.admin.get_message(receipt.id)
+        print(stored.topic, stored.key)
     """
 
     topic: str

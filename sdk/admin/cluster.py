@@ -37,6 +37,10 @@ class NodeStatus:
         zone: Its failure domain.
         stage: None if it is not registered yet.
         drained: Whether an operator keeps leadership off it.
+
+    Example:
+        for status in tally.admin.cluster_status().nodes:
+            print(status.node, status.connected)
     """
 
     node: str
@@ -61,6 +65,10 @@ class ShardStatus:
         last_index: The last index in the log.
         in_doubt: Transactions in doubt.
         health: "ok", or why the shard is not served.
+
+    Example:
+        for status in tally.admin.cluster_status().shards:
+            print(status.shard, status.leader)
     """
 
     shard: int
@@ -83,6 +91,10 @@ class ClusterStatus:
         version: That node's software version.
         nodes: All nodes.
         shards: All shards.
+
+    Example:
+        status = tally.admin.cluster_status()
+        print(status.cluster, status.version)
     """
 
     cluster: str
@@ -111,6 +123,10 @@ class ClusterHealth:
         oldest_in_doubt: The age of the oldest of them.
         checks: The worst result of each check: "ok", "notice" or "problem".
         findings: What is wrong and what to do, problems first.
+
+    Example:
+        health = tally.admin.cluster_health()
+        print(health.healthy, health.spare_nodes)
     """
 
     healthy: bool
@@ -138,6 +154,10 @@ class StopCheck:
         nodes: The nodes that were asked about, sorted.
         reasons: Why not. `check` is "quorum" if too few voters are healthy, "redundancy" if the shards have too few
             voters even when all are healthy, and "unknown" if the answer could not be found out.
+
+    Example:
+        check = tally.admin.ok_to_stop(["node-2"])
+        print(check.ok, check.reasons)
     """
 
     ok: bool
@@ -152,6 +172,11 @@ class Certificate:
     Attributes:
         shown_to: "peers" or "clients".
         end_time: The earliest expiry in its chain.
+
+    Example:
+        if report := tally.admin.describe_node("node-2").report:
+            for certificate in report.certificates:
+                print(certificate.shown_to, certificate.end_time)
     """
 
     shown_to: str
@@ -168,6 +193,11 @@ class Gateway:
         http_address: The address of its HTTP port.
         version: Its software version.
         uptime: How long it has run.
+
+    Example:
+        if report := tally.admin.describe_node("node-2").report:
+            for gateway in report.gateways:
+                print(gateway.gateway, gateway.client_address)
     """
 
     gateway: str
@@ -196,6 +226,10 @@ class NodeReport:
         admits: Whether a new machine can join through it.
         certificates: The certificates that it presents.
         gateways: The gateways that are linked to it.
+
+    Example:
+        if report := tally.admin.describe_node("node-2").report:
+            print(report.version, report.free_bytes)
     """
 
     version: str
@@ -223,6 +257,10 @@ class Node:
         status: What the other nodes know of it.
         report: What it says itself; None if it does not answer.
         silent_because: Why it does not answer.
+
+    Example:
+        for node in tally.admin.list_nodes():
+            print(node.name, node.silent_because)
     """
 
     name: str
@@ -242,6 +280,10 @@ class ReplicaProgress:
         behind_entries: How many entries it lacks.
         silent: The time since the leader last heard from it.
         waits_for_snapshot: Whether it needs entries that the leader has compacted.
+
+    Example:
+        for peer in tally.admin.describe_replica(0, "node-2").peers:
+            print(peer.node, peer.behind_entries)
     """
 
     node: str
@@ -266,6 +308,10 @@ class Replica:
         waiting_bytes: The size of the proposals that wait to be appended.
         oldest_in_doubt_time: When the oldest transaction in doubt was prepared.
         peers: On the leader, the other replicas.
+
+    Example:
+        replica = tally.admin.describe_replica(0, "node-2")
+        print(replica.leads, replica.voters)
     """
 
     node: str
@@ -301,6 +347,10 @@ class HistorySample:
         log_bytes: The size of its log files.
         cpu: The CPU time of its process.
         loop_cpu: The part of it on the event loop, which can use one core at most.
+
+    Example:
+        for sample in tally.admin.node_histories()["node-1"]:
+            print(sample.time, sample.write_p99_us)
     """
 
     time: datetime
@@ -330,6 +380,10 @@ class ProducerFlow:
         group: The group; None for publishers that name none.
         topic: The topic.
         stored_per_minute: Messages and half messages stored.
+
+    Example:
+        for flow in tally.admin.node_flows()["node-1"].producers:
+            print(flow.topic, flow.stored_per_minute)
     """
 
     group: str | None
@@ -347,6 +401,10 @@ class ConsumerFlow:
         acknowledged_per_minute: Messages acknowledged.
         failed_per_minute: Messages negatively acknowledged.
         dead_letters: Its dead letters, as last counted.
+
+    Example:
+        for flow in tally.admin.node_flows()["node-1"].consumers:
+            print(flow.group, flow.acknowledged_per_minute)
     """
 
     group: str
@@ -363,6 +421,10 @@ class Flows:
     Attributes:
         producers: Those that stored a message in the last hour.
         consumers: Those with a position on a queue.
+
+    Example:
+        for flows in tally.admin.node_flows().values():
+            print(flows.producers, flows.consumers)
     """
 
     producers: tuple[ProducerFlow, ...]

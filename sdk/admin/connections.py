@@ -23,6 +23,10 @@ class Connection:
         credential: The id of that caller's access key, "jwt" or "certificate".
         client_id: What an MQTT or RocketMQ client calls itself.
         since_time: When it first identified itself.
+
+    Example:
+        for connection in tally.admin.list_connections().connections:
+            print(connection.address, connection.user)
     """
 
     server: str
@@ -42,6 +46,10 @@ class Connections:
         connections: Sorted by server and address.
         has_more: Whether `limit` has cut the list short.
         missing_servers: The nodes and gateways that did not answer.
+
+    Example:
+        found = tally.admin.list_connections(protocol="mqtt")
+        print(found.connections, found.has_more)
     """
 
     connections: tuple[Connection, ...]
@@ -56,6 +64,10 @@ class ClosedConnections:
     Attributes:
         count: How many were closed.
         missing_servers: The nodes and gateways that did not answer, and may still have some.
+
+    Example:
+        closed = tally.admin.close_connections(client_id="sensor-17")
+        print(closed.count, closed.missing_servers)
     """
 
     count: int

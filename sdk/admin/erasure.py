@@ -19,6 +19,10 @@ class NodeErasure:
         unerased_messages: Once it is done: the deleted messages that remain, because they were published in one batch
             with messages that are still stored.
         unerased_topics: All topics of those messages. Empty if the node cannot name them all, as with over 100.
+
+    Example:
+        for part in tally.admin.erase_deleted().nodes:
+            print(part.node, part.remaining_bytes)
     """
 
     node: str
@@ -37,6 +41,10 @@ class Erasure:
         erasure_id: Pass it to `erase_deleted` to follow this erasure.
         done: Whether all nodes are done.
         nodes: All nodes, by name.
+
+    Example:
+        erasure = tally.admin.erase_deleted()
+        print(erasure.erasure_id, erasure.done)
     """
 
     erasure_id: str

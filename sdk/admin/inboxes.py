@@ -43,6 +43,10 @@ class Difference:
         offset: Its position there.
         time: When it became visible; for "unsent", the query's second column.
         key: The sender's key, or the message's first one. None for "lost".
+
+    Example:
+        for difference in tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db").differences:
+            print(difference.kind, difference.message_id)
     """
 
     kind: Literal["lost", "unsent", "unrecorded"]
@@ -66,6 +70,10 @@ class UncheckedRange:
             "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, or the
             deletion of a dead letter. "no_inbox" is for Celery tasks that are not known to be an `InboxTask`.
             "purged" covers all offsets up to the end of the last purge. "purged_delayed" messages had no offsets.
+
+    Example:
+        for gap in tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db").unchecked:
+            print(gap.queue, gap.reason)
     """
 
     queue: int
@@ -89,6 +97,10 @@ class Reconciliation:
         pending: The topic's messages that are in doubt, delayed or held. Their keys count as unsent.
         differences: The first `limit` differences.
         unchecked: What could not be checked.
+
+    Example:
+        found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db")
+        print(found.checked, found.lost)
     """
 
     checked: int
@@ -117,6 +129,10 @@ class InboxPruning:
         deleted: The rows that were deleted, or would be.
         before: The earliest horizon of the topic's queues. An unfinished message keeps it from advancing.
         skipped: Why it was not pruned, or not to the end; None if it was.
+
+    Example:
+        for pruning in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"):
+            print(pruning.group, pruning.deleted)
     """
 
     group: str

@@ -35,6 +35,10 @@ class PlanStep:
         node: The node whose replicas it affects.
         shards: The shards that it affects.
         text: The step in a sentence.
+
+    Example:
+        for step in tally.admin.drain_node("node-2", dry_run=True):
+            print(step.text)
     """
 
     kind: Literal["join", "copy", "count", "hand_over", "take_away", "unknown"]
@@ -61,6 +65,10 @@ class NodeOperation:
         unwanted: The node that must have none before it ends.
         waits_for: The node that has yet to redeem its join token.
         token_end_time: When that token expires.
+
+    Example:
+        for operation in tally.admin.list_operations():
+            print(operation.kind, operation.node, operation.stage)
     """
 
     operation: int
@@ -92,6 +100,10 @@ class NodeChange:
         token: The new machine's join token. It is returned only this once.
         join_command: What to run on that machine. It reads the token from its input.
         steps: The plan.
+
+    Example:
+        change = tally.admin.add_node("node-4")
+        print(change.join_command)
     """
 
     operation: NodeOperation | None
@@ -107,6 +119,10 @@ class ShardTransfer:
     Attributes:
         leader: The shard's leader after the call.
         steps: The plan; empty if the node was the leader already.
+
+    Example:
+        transfer = tally.admin.transfer_shard(0, "node-2")
+        print(transfer.leader)
     """
 
     leader: str | None
@@ -121,6 +137,10 @@ class ClusterSize:
         shard_count: Its shards.
         replication_factor: The replicas of each shard but shard 0.
         steps: The moves of replicas that are still to be made.
+
+    Example:
+        size = tally.admin.resize_cluster(shard_count=12, dry_run=True)
+        print(size.steps)
     """
 
     shard_count: int
@@ -142,6 +162,10 @@ class Admission:
         nodes: The peers to connect to.
         settings: The settings that must be the same on every node.
         epoch: When the cluster was last restored or recovered, in Unix milliseconds; 0 if it never was.
+
+    Example:
+        admission = tally.admin.redeem_join_token(token, certificate_request=pem, **facts)
+        print(admission.cluster, admission.node)
     """
 
     cluster: str

@@ -32,6 +32,11 @@ class Page(list[Item]):
 
     Attributes:
         next: Pass it as `after` to get the next page. None on the last page.
+
+    Example:
+        page = tally.admin.list_delayed_messages("reminders")
+        if page.next is not None:
+            page = tally.admin.list_delayed_messages("reminders", after=page.next)
     """
 
     def __init__(self, items: Iterable[Item], next_place: bytes) -> None:
@@ -47,6 +52,10 @@ class DelayedMessage:
         id: The message id, as `cancel()` takes it.
         queue: The queue within the topic.
         deliver_at: When it becomes visible.
+
+    Example:
+        for delayed in tally.admin.list_delayed_messages("reminders"):
+            print(delayed.id, delayed.deliver_at)
     """
 
     id: str
@@ -66,6 +75,10 @@ class DeadLetter:
         time: When it became a dead letter.
         overtaken: Whether the group has handled a later message of its key, or will get one before a redrive. The
             redrive could then overwrite newer data. "unknown" if the broker cannot tell.
+
+    Example:
+        for letter in tally.admin.list_dead_letters("bank-b", "transfers"):
+            print(letter.message.id, letter.reason)
     """
 
     message: Message
@@ -85,6 +98,10 @@ class RedriveCount(int):
         overtaken_ids: The message ids of the first 10,000 of them.
         maybe_overtaken: For how many the broker could not tell.
         maybe_overtaken_ids: The message ids of the first 10,000 of them. A server before 0.4.0 names none.
+
+    Example:
+        count = tally.admin.redrive_dead_letters("bank-b", "transfers")
+        print(count.overtaken_ids)
     """
 
     overtaken: int = 0
@@ -105,6 +122,10 @@ class DeadLetterPosition:
         reason: What the last consumer gave as the reason.
         time: When it became a dead letter.
         overtaken: As in `DeadLetter`. It is "unknown" if the node that answers has no current replica of the queue.
+
+    Example:
+        for position in tally.admin.locate_dead_letters("bank-b", "transfers").dead_letters:
+            print(position.queue, position.offset)
     """
 
     topic: str
@@ -123,6 +144,10 @@ class DeadLetterPositions:
     Attributes:
         dead_letters: By queue and offset.
         missing_shards: Shards that are left out, because they have no leader now.
+
+    Example:
+        found = tally.admin.locate_dead_letters("bank-b", "transfers")
+        print(found.dead_letters, found.missing_shards)
     """
 
     dead_letters: tuple[DeadLetterPosition, ...]
@@ -136,6 +161,10 @@ class DeadLetterTrim:
     Attributes:
         deleted: How many it deleted.
         left: How many the group still has there.
+
+    Example:
+        trim = tally.admin.trim_dead_letters("bank-b", "transfers", 0, until="7d ago")
+        print(trim.deleted, trim.left)
     """
 
     deleted: int

@@ -21,6 +21,10 @@ class MirroredTopic:
         lag_messages: Messages that remained to be read at the source's last reply.
         lag: The age of the oldest message that may be missing here.
         error: Why the last attempt failed, if it did.
+
+    Example:
+        for progress in tally.admin.describe_mirror("from-paris").topics:
+            print(progress.topic, progress.lag)
     """
 
     topic: str
@@ -43,6 +47,10 @@ class Mirror:
         topics: Its topics, sorted by name.
         groups: The consumer groups that follow their positions at the source.
         owner: The user that last created or extended it, if known. It stops when that user is suspended or deleted.
+
+    Example:
+        for mirror in tally.admin.list_mirrors():
+            print(mirror.name, mirror.source)
     """
 
     name: str
@@ -65,6 +73,10 @@ class MirrorSource:
         priority: Whether it has priorities.
         retention: How long a message is kept at least.
         retention_bytes: The most data kept per queue; None for no limit.
+
+    Example:
+        source = tally.admin.describe_mirror_source("transfers")
+        print(source.site, source.queue_count)
     """
 
     site: str
@@ -83,6 +95,10 @@ class MirrorBacklog:
         topic: The topic.
         lag_messages: The messages that were published here, and not copied from elsewhere.
         lag: The age of the oldest of them.
+
+    Example:
+        backlog = tally.admin.measure_mirror_backlog("transfers", 0)
+        print(backlog.lag_messages)
     """
 
     topic: MirrorSource

@@ -23,6 +23,10 @@ class MqttSession:
         connected: Whether a connection holds it.
         expiry_time: When it ends; None while it is connected.
         counted_bytes: What it counts as in a storage quota.
+
+    Example:
+        for session in tally.admin.list_mqtt_sessions():
+            print(session.client_id, session.connected)
     """
 
     session_id: str
@@ -43,6 +47,10 @@ class RetainedMessage:
         counted_bytes: What it counts as in a storage quota.
         time: When it was stored.
         expiry_time: When it expires; None for never.
+
+    Example:
+        for retained in tally.admin.list_retained_messages("home"):
+            print(retained.name, retained.time)
     """
 
     name: str

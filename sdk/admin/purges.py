@@ -32,6 +32,10 @@ class TopicPurge:
         kept_held: Decided messages that wait behind those transactions, and stay too.
         kept_delayed: Delayed messages that stay.
         kept_undated: Those of them without a reliable time: they predate 0.5.0, or a step back of the shard's time.
+
+    Example:
+        purge = tally.admin.purge_topic("transfers", before="1h ago", dry_run=True)
+        print(purge.messages, purge.groups)
     """
 
     topic: str

@@ -39,6 +39,10 @@ class Topic:
         id: Its number, which changes if the topic is created again.
         queue_shards: The shard of each queue.
         size_bytes: The size of its visible and delayed messages; None if it was not measured.
+
+    Example:
+        for topic in tally.admin.list_topics():
+            print(topic.name, topic.retention)
     """
 
     name: str
@@ -72,6 +76,10 @@ class Queue:
         delayed: Messages that wait for their delivery time.
         held: Decided messages that wait behind an undecided one of their key.
         delayed_bytes: The size of the delayed messages.
+
+    Example:
+        for queue in tally.admin.describe_topic("transfers").queues:
+            print(queue.leader, queue.size_bytes)
     """
 
     queue: int
@@ -94,6 +102,10 @@ class RetentionHolder:
         group: The group's name.
         messages: The topic's messages from the oldest that the group has not finished, per queue.
         age: How long the oldest of them has been visible.
+
+    Example:
+        for holder in tally.admin.describe_topic("transfers").retention_holders:
+            print(holder.group, holder.age)
     """
 
     group: str
@@ -110,6 +122,10 @@ class TopicStatus:
         queues: The queues by number, except those on `missing_shards`.
         missing_shards: Shards that have no leader now.
         retention_holders: At most 100 groups that hold back retention, farthest behind first.
+
+    Example:
+        status = tally.admin.describe_topic("transfers")
+        print(status.messages, status.missing_shards)
     """
 
     topic: Topic
@@ -132,6 +148,10 @@ class GroupSettings:
         lease: The lease of a consumer that asks for none. This SDK always asks for its `lease_s`.
         backoff_min: The wait before the second attempt. It doubles with each attempt.
         backoff_max: The longest wait between attempts.
+
+    Example:
+        settings = tally.admin.describe_group("bank-b").group.settings
+        print(settings.attempts_max, settings.lease)
     """
 
     attempts_max: int
@@ -151,6 +171,10 @@ class GroupOptions:
         tags: The tags of the filter on a topic; empty for any.
         where: Its condition on headers; empty for none.
         keep_dead_letters: How long dead letters are kept, where 100 years stand for ever; None for the default.
+
+    Example:
+        options = tally.admin.describe_group("bank-b").group.options
+        print(options.paused, options.max_rate)
     """
 
     paused: bool
@@ -172,6 +196,10 @@ class Group:
         options: The options for the whole group.
         topic_options: The topics that have additional options, such as a pause.
         held_topics: The topics that it was created for, whose messages it holds even before its first consumer.
+
+    Example:
+        group = tally.admin.describe_group("bank-b").group
+        print(group.settings, group.topic_settings)
     """
 
     name: str
@@ -196,6 +224,10 @@ class GroupQueue:
         waiting: Messages that wait for another attempt.
         behind: Messages that wait for an earlier message of their key.
         dead_letters: Messages that the group gave up on.
+
+    Example:
+        for position in tally.admin.describe_group("bank-b").queues:
+            print(position.queue, position.behind)
     """
 
     topic: str
@@ -233,6 +265,10 @@ class QueueReset:
         replayed: Messages that the group had passed and gets again.
         skipped: At most this many unfinished messages are skipped.
         is_trimmed: For a reset to a time: whether messages that may be from that time or later are gone.
+
+    Example:
+        for reset in tally.admin.reset_group("reports", "transfers", to="2h ago", dry_run=True).queues:
+            print(reset.queue, reset.target_offset)
     """
 
     queue: int
@@ -260,6 +296,10 @@ class GroupReset:
         skipped: The sum over its queues.
         finished: Whether every shard has carried it out.
         queues: The plan. It is empty in a group's log, and if the call had to be repeated.
+
+    Example:
+        reset = tally.admin.reset_group("reports", "transfers", to="2h ago", dry_run=True)
+        print(reset.replayed, reset.skipped)
     """
 
     topic: str
@@ -284,6 +324,10 @@ class GroupLag:
         time_to_drain: When the lag will be gone if it keeps shrinking as it recently did. None if it is
             `not_draining`, or if there is no earlier sample yet.
         not_draining: Whether the lag has recently stayed the same or grown.
+
+    Example:
+        lag = tally.admin.describe_group("bank-b").lags["transfers"]
+        print(lag.messages, lag.age)
     """
 
     messages: int
@@ -302,6 +346,10 @@ class HandlerConflict:
         handlers: The names of the handlers.
         duration: For how long they have shared the group, at least.
         message: A description of the cause and the remedy.
+
+    Example:
+        for conflict in tally.admin.describe_group("bank-b").handler_conflicts:
+            print(conflict.topic, conflict.handlers)
     """
 
     topic: str
@@ -323,6 +371,10 @@ class GroupStatus:
         resets: Its last 16 resets, oldest first.
         settings: Those in effect on all its topics or, if they differ, its defaults.
         handler_conflicts: The topics on which its consumers run different handlers.
+
+    Example:
+        status = tally.admin.describe_group("bank-b")
+        print(status.consumers, status.lag)
     """
 
     group: Group

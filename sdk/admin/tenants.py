@@ -21,6 +21,10 @@ class Quotas:
         connections: Connections that produce or subscribe, on each node or gateway.
         in_doubt: Half messages that are not decided yet.
         groups: The tenant's consumer groups. Only a tenant has this limit.
+
+    Example:
+        quotas = tally.admin.describe_tenant("acme").tenant.quotas
+        print(quotas.messages_per_second)
     """
 
     messages_per_second: int
@@ -33,7 +37,11 @@ class Quotas:
 
 
 class QuotaChanges(TypedDict, total=False):
-    """The fields of `Quotas` as keyword arguments. 0 removes a limit, and None keeps it."""
+    """The fields of `Quotas` as keyword arguments. 0 removes a limit, and None keeps it.
+
+    Example:
+        tally.admin.update_tenant("acme", messages_per_second=5_000)
+    """
 
     messages_per_second: int | None
     bytes_per_second: int | None
@@ -52,6 +60,10 @@ class Account:
         name: Its name.
         quotas: What it may use.
         usage: What it used about two seconds ago.
+
+    Example:
+        for tenant in tally.admin.list_tenants():
+            print(tenant.name, tenant.usage.stored_bytes)
     """
 
     name: str
@@ -67,6 +79,10 @@ class TenantStatus:
         tenant: The tenant.
         users: Its users that have quotas.
         administrators: The principals with the grant to administer it.
+
+    Example:
+        status = tally.admin.describe_tenant("acme")
+        print(status.tenant.usage, status.administrators)
     """
 
     tenant: Account

@@ -38,6 +38,10 @@ class TracedDelivery:
         redriven: Whether the state is that after a redrive, a repair or a RocketMQ consumer's retry.
         inbox: Whether the inbox has its row; "pruned" if that may have been deleted. None if it was not checked.
         overtaken: For a dead letter, whether a later message of its key has overtaken it. Otherwise None.
+
+    Example:
+        for delivery in tally.admin.trace_message("order-17").messages[0].groups:
+            print(delivery.group, delivery.state)
     """
 
     group: str
@@ -70,6 +74,10 @@ class TracedMessage:
         producer_group: Its producers, if it is in doubt or rolled back.
         transaction_id: Likewise its transaction.
         groups: The consumer groups with a position on its queue.
+
+    Example:
+        for traced in tally.admin.trace_message("order-17").messages:
+            print(traced.topic, traced.state)
     """
 
     message_id: str
@@ -98,6 +106,10 @@ class TracedRow:
         topic: The message's topic.
         group: The producer or consumer group, if the table has one.
         error: Why it was rejected.
+
+    Example:
+        for row in tally.admin.trace_message("order-17", inbox="sqlite:///b.db").rows:
+            print(row.table, row.state)
     """
 
     table: str
@@ -115,6 +127,10 @@ class TraceAdvice:
     Attributes:
         reason: Why.
         command: A shell command. It has DATABASE_URL in place of a database's address.
+
+    Example:
+        for advice in tally.admin.trace_message("order-17").advice:
+            print(advice.reason, advice.command)
     """
 
     reason: str
@@ -132,6 +148,10 @@ class MessageTrace:
         is_complete: False if a failure, a missing grant or the limit kept stored messages from the search.
         unchecked: A sentence for each thing that could not be checked.
         advice: What to do next.
+
+    Example:
+        trace = tally.admin.trace_message("order-17")
+        print(trace.is_complete, trace.unchecked)
     """
 
     messages: tuple[TracedMessage, ...]

@@ -42,6 +42,10 @@ class TransactionHandle:
         record: Its position within the batch.
         instance: The producer instance that prepared it.
         sequence: The number of that producer's frame.
+
+    Example:
+        handle = tally.admin.describe_transaction(half.id).transaction.handle
+        print(handle.shard, handle.index)
     """
 
     shard: int
@@ -68,6 +72,10 @@ class Transaction:
         decided_by: "call", "check", "coordinator" or "operator NAME: REASON"; None while it is in doubt.
         decided_time: When it was decided.
         handle: Where its half message is stored.
+
+    Example:
+        for transaction in tally.admin.list_transactions(in_doubt=True).transactions:
+            print(transaction.transaction_id, transaction.checks)
     """
 
     transaction_id: str
@@ -96,6 +104,10 @@ class TransactionEvent:
         offset: For "visible", the message's offset.
         attempts: How often the message was delivered to the group.
         text: Details.
+
+    Example:
+        for event in tally.admin.describe_transaction(half.id).events:
+            print(event.time, event.kind)
     """
 
     kind: EventKind
@@ -115,6 +127,10 @@ class TransactionStatus:
     Attributes:
         transaction: The transaction.
         events: From its prepare to its delivery to each group. `memory://` records none.
+
+    Example:
+        status = tally.admin.describe_transaction(half.id)
+        print(status.transaction.state)
     """
 
     transaction: Transaction
@@ -131,6 +147,10 @@ class TransactionList:
         in_doubt_total: All transactions in doubt, whatever was selected.
         unanswered_total: How many of those had 15 unanswered checks in a row.
         missing_shards: Shards that are left out, because they have no leader now.
+
+    Example:
+        found = tally.admin.list_transactions(in_doubt=True)
+        print(found.in_doubt_total, found.missing_shards)
     """
 
     transactions: tuple[Transaction, ...]

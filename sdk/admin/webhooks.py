@@ -34,6 +34,10 @@ class Webhook:
         overlap_end_time: Until when the previous secret signs too.
         last_error_time: When the latest failure was.
         secret_unencrypted: Whether its secret is stored in the clear, because the nodes had no `secrets_key`.
+
+    Example:
+        for webhook in tally.admin.list_webhooks():
+            print(webhook.name, webhook.state)
     """
 
     name: str
@@ -54,7 +58,13 @@ class Webhook:
 
 
 def new_webhook_secret() -> str:
-    """Generate a secret with which a webhook signs its requests. The cluster never returns it, so store it."""
+    """Generate a secret with which a webhook signs its requests. The cluster never returns it, so store it.
+
+    Example:
+        secret = new_webhook_secret()
+        vault.store("billing", secret)
+        tally.admin.update_webhook("billing", secret=secret, overlap="1h")
+    """
     return "whsec_" + base64.b64encode(secrets.token_bytes(32)).decode()
 
 

@@ -68,7 +68,11 @@ class InboxTask(Task):  # type: ignore[misc]
         return _db.get()
 
     def apply_async(self, *arguments: object, **options: Any) -> Any:  # noqa: ANN401 - as in Celery
-        """Send the task, with a header that tells reconciliation to expect an inbox row."""
+        """Send the task, with a header that tells reconciliation to expect an inbox row.
+
+        Example:
+            credit.apply_async(["hanmeimei", 100], countdown=60)
+        """
         options["headers"] = {**(options.get("headers") or {}), INBOX_TASK_HEADER: self.name}
         return super().apply_async(*arguments, **options)
 

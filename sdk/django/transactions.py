@@ -49,7 +49,13 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Sent:
-    """The result of an outermost `atomic()` block, set once it has committed."""
+    """The result of an outermost `atomic()` block, set once it has committed.
+
+    Example:
+        with atomic() as sent:
+            publish("orders", {"id": 17})
+        print(sent.delivery_path)
+    """
 
     def __init__(self) -> None:
         self.delivery_path: DeliveryPath | None = None

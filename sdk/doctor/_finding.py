@@ -13,7 +13,12 @@ Level = Literal["error", "warning"]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One problem of a database."""
+    """One problem of a database.
+
+    Example:
+        for finding in examine("sqlite:///bank.db"):
+            print(finding.level, finding.problem, finding.fix)
+    """
 
     check: str
     """One of tables, grants, policies, primary, durability, group, stranded, sagas and guard."""

@@ -52,7 +52,12 @@ _numbers = itertools.count(1)
 
 @dataclass(frozen=True, slots=True)
 class DeadLetter:
-    """A message that a consumer group gave up on, with the number of attempts and the last reason."""
+    """A message that a consumer group gave up on, with the number of attempts and the last reason.
+
+    Example:
+        for letter in broker.dead_letters("transfers", "bank-b"):
+            print(letter.message.key, letter.attempts, letter.reason)
+    """
 
     message: Message
     attempts: int
@@ -73,6 +78,9 @@ class KnownTransaction:
         decided_by: "call", "check" followed by the producer that answered, or "coordinator" for a further half batch.
             Empty while in doubt.
         checks: How often it was checked.
+
+    Example:
+        assert broker.transactions()[0].decided_by == "call"
     """
 
     id: str
@@ -150,6 +158,9 @@ class Broker:
         Raises:
             ConfigurationError: `queues` or `order` is invalid.
             Refused: IllegalName, or TopicExists if a different topic has this name.
+
+        Example:
+            broker.create_topic("transfers", queues=8, order="key")
         """
         _check_queues(queues)
         if order not in (None, "key"):
@@ -167,6 +178,9 @@ class Broker:
         Raises:
             UnknownTopic: There is no such topic.
             TallyError: TOPIC_IN_DOUBT, while one of its transactions is in doubt. Nothing was deleted.
+
+        Example:
+            broker.delete_topic("transfers")
         """
         self._core.delete_topic(name)
 
@@ -177,6 +191,11 @@ class Broker:
 
         Use it before asserting that a retry, check or delayed message has not happened yet. With the clock running,
         such an assertion fails on a slow machine.
+
+        Example:
+            broker.stop_clock()
+            tally.publish("reminders", "wake up", delay="1s")
+            assert broker.messages("reminders") == []
         """
         with self._core.locked():
             self._core.state.clock.stop()
@@ -189,6 +208,11 @@ class Broker:
 
         Raises:
             ConfigurationError: `seconds` is negative.
+
+        Example:
+            tally.publish("reminders", "wake up", delay="1m")
+            broker.advance(61)
+            assert len(broker.messages("reminders")) == 1
         """
         if seconds < 0:
             raise ConfigurationError("Time does not go back.")
@@ -206,6 +230,11 @@ class Broker:
         Raises:
             TimeoutError: The broker did not become idle in time.
             ConfigurationError: It was called on a client's event loop. Await until_idle() there.
+
+        Example:
+            tally.publish("transfers", {"amount": 100})
+            broker.wait_until_idle()
+            assert balance() == 100
         """
         if self._core.is_own_loop():
             raise ConfigurationError("The loop of a client would wait for itself.", hint="await broker.until_idle()")
@@ -223,6 +252,11 @@ class Broker:
 
         Raises:
             TimeoutError: The broker did not become idle in time.
+
+        Example:
+            await tally.publish("transfers", {"amount": 100})
+            await broker.until_idle()
+            assert await balance() == 100
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
@@ -268,6 +302,11 @@ class Broker:
 
         Raises:
             ConfigurationError: The kind is unknown, or `times` is below 1.
+
+        Example:
+            broker.lose_reply("publish")
+            tally.publish("greetings", "hello")
+            assert len(broker.messages("greetings")) == 1
         """
         self._arm(kind, faults.REPLIES, times)
 
@@ -279,6 +318,12 @@ class Broker:
 
         Raises:
             ConfigurationError: `times` is below 1.
+
+        Example:
+            broker.deliver_twice()
+            tally.publish("transfers", {"amount": 100})
+            broker.wait_until_idle()
+            assert balance() == 100
         """
         self._arm(faults.TWICE, (faults.TWICE,), times)
 
@@ -310,6 +355,9 @@ class Broker:
 
         Returns:
             The messages by queue and offset, with an `attempt` of 0. Empty for an unknown topic.
+
+        Example:
+            assert [message.json() for message in broker.messages("transfers")] == [{"amount": 100}]
         """
         found: list[Message] = []
         with self._core.locked():
@@ -322,13 +370,22 @@ class Broker:
         return found
 
     def transactions(self) -> list[KnownTransaction]:
-        """Return all known transactions, oldest first. Each is forgotten an hour after its decision."""
+        """Return all known transactions, oldest first. Each is forgotten an hour after its decision.
+
+        Example:
+            assert [each.state for each in broker.transactions()] == ["committed"]
+        """
         shard = self._core.state.shard
         with self._core.locked():
             return [_known(shard.transaction(half, record)) for half, record in shard.transactions()]
 
     def in_doubt(self) -> list[str]:
-        """Return the ids of the undecided transactions, oldest first."""
+        """Return the ids of the undecided transactions, oldest first.
+
+        Example:
+            half = tally.prepare("transfers", {"amount": 100})
+            assert broker.in_doubt() == [half.id]
+        """
         return [each.id for each in self.transactions() if each.state == "in doubt"]
 
     def dead_letters(self, topic: str, group: str) -> list[DeadLetter]:
@@ -340,6 +397,9 @@ class Broker:
 
         Returns:
             The dead letters by queue and offset.
+
+        Example:
+            assert broker.dead_letters("transfers", "bank-b") == []
         """
         found: list[DeadLetter] = []
         view = self._core.state.shard.view
@@ -362,7 +422,11 @@ class Broker:
         ]
 
     def close(self) -> None:
-        """Release the name and disconnect all clients. Idempotent."""
+        """Release the name and disconnect all clients. Idempotent.
+
+        Example:
+            tallymq.memory.broker("shop").close()
+        """
         with _brokers_lock:
             if _brokers.get(self.name) is self:
                 del _brokers[self.name]
@@ -389,6 +453,11 @@ def broker(name: str) -> Broker:
 
     Raises:
         ConfigurationError: The name is invalid.
+
+    Example:
+        with Tally("memory://shop") as tally:
+            tally.publish("greetings", "hello")
+            assert len(tallymq.memory.broker("shop").messages("greetings")) == 1
     """
     check_given_name(name, "Broker")
     with _brokers_lock:
@@ -403,6 +472,9 @@ def broker_of(client: _Client) -> Broker:
 
     Raises:
         ConfigurationError: The client is connected to a cluster.
+
+    Example:
+        broker_of(tally).wait_until_idle()
     """
     found = client.settings.transport.owner
     if not isinstance(found, Broker):

@@ -63,6 +63,11 @@ class SagaResult:
         failed_step: The topic of the step that failed; empty if none did.
         reason: Why it failed: the text of `Decline`, the last attempt's error, or "timed out".
         message: The body, key and headers that it was started with.
+
+    Example:
+        @transfer.on_failed
+        def record(saga: SagaResult, db):
+            db.execute("UPDATE transfer SET error = ? WHERE id = ?", [saga.reason, saga.id])
     """
 
     name: str
@@ -77,6 +82,9 @@ class SagaResult:
 
         Raises:
             DecodeError: The body is not JSON.
+
+        Example:
+            amount = saga.json()["amount"]
         """
         return self.message.json()
 
@@ -91,6 +99,9 @@ class SagaResult:
 
         Raises:
             DecodeError: The body does not fit.
+
+        Example:
+            amount = saga.as_(Transfer).amount
         """
         return self.message.as_(target)
 

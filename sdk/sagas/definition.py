@@ -26,6 +26,9 @@ class SagaOptions(TypedDict, total=False):
         concurrency: As in `Tally.consumer`.
         group_commit: As in `Tally.consumer`.
         lease_s: As in `Tally.consumer`.
+
+    Example:
+        tally.saga("transfer", [Step("credits", group="bank-b")], concurrency=4)
     """
 
     inbox: object
@@ -106,7 +109,13 @@ class BaseSaga:
 
 
 class Saga(BaseSaga):
-    """A kind of saga, from `Tally.saga`."""
+    """A kind of saga, from `Tally.saga`.
+
+    Example:
+        transfer = tally.saga("transfer", [Step("credits", group="bank-b")])
+        with tally.transaction(connection) as tx:
+            transfer.start(tx, {"amount": 100}, id="order-17")
+    """
 
     def start(
         self,
@@ -141,7 +150,13 @@ class Saga(BaseSaga):
 
 
 class AsyncSaga(BaseSaga):
-    """A kind of saga, from `AsyncTally.saga`. Its callbacks are async."""
+    """A kind of saga, from `AsyncTally.saga`. Its callbacks are async.
+
+    Example:
+        transfer = tally.saga("transfer", [Step("credits", group="bank-b")])
+        async with tally.transaction(connection) as tx:
+            await transfer.start(tx, {"amount": 100}, id="order-17")
+    """
 
     _takes_async = True
 

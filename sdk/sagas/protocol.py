@@ -103,6 +103,10 @@ class Command:
         topic: The topic that it was sent to. A copy of the headers on another topic is no command.
         reply_to: The topic of the reply.
         results: What the actions have returned so far, one for each step.
+
+    Example:
+        if command := command_of(message):
+            print(command.id, command.phase)
     """
 
     name: str
@@ -115,7 +119,12 @@ class Command:
     results: list[Any]
 
     def headers(self) -> dict[str, str]:
-        """Return the headers that carry it."""
+        """Return the headers that carry it.
+
+        Example:
+            for name, value in command.headers().items():
+                print(name, value)
+        """
         values = asdict(self) | {"results": to_json(self.results)}
         return {PREFIX + name.replace("_", "-"): str(value) for name, value in values.items()}
 
