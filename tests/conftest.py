@@ -115,6 +115,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_systemd": lambda: missing_program("systemd-analyze"),
     "needs_bubblewrap": lambda: missing_program("bwrap"),
     "needs_compose": lambda: missing_program("docker-compose"),
+    "needs_actionlint": lambda: missing_program("actionlint"),
     "needs_helm": lambda: missing_program("helm"),
     "needs_pgbouncer": lambda: missing_program("pgbouncer"),
     "needs_chromium": lambda: missing_program("chromium"),
