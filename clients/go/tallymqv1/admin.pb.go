@@ -460,7 +460,7 @@ func (DeliveryState) EnumDescriptor() ([]byte, []int) {
 type Overtaken int32
 
 const (
-	// The service cannot tell: for example, retention has removed later messages, or the check ran out of time.
+	// The broker cannot tell: for example, retention has removed later messages, or the check ran out of time.
 	Overtaken_OVERTAKEN_UNKNOWN Overtaken = 0
 	// It has no key, or the group has neither handled a later message of its key nor will get one before a redrive.
 	Overtaken_OVERTAKEN_NO Overtaken = 1
@@ -3660,7 +3660,7 @@ type GetGroupReply struct {
 	Group *Group `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Shards omitted from this reply because they have no leader. [0 to 4,096 elements; shard number, 0 to 4,095]
 	MissingShards []uint32 `protobuf:"varint,2,rep,packed,name=missing_shards,json=missingShards,proto3" json:"missing_shards,omitempty"`
-	// The service's time when it read the positions. [Unix ms, 0 to 2^63 - 1]
+	// The broker's time when it read the positions. [Unix ms, 0 to 2^63 - 1]
 	TimeMs        int64 `protobuf:"varint,3,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -6270,7 +6270,7 @@ type GetMessageReply struct {
 	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
 	// The queue. [queue number, 0 to 1,023]
 	Queue uint32 `protobuf:"varint,3,opt,name=queue,proto3" json:"queue,omitempty"`
-	// The record. Empty if it is in doubt or rolled back: the service sends such records only to a producer, in a check.
+	// The record. Empty if it is in doubt or rolled back: the broker sends such records only to a producer, in a check.
 	Record        *Record `protobuf:"bytes,4,opt,name=record,proto3" json:"record,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

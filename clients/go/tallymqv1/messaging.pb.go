@@ -205,7 +205,7 @@ func (LeaseResult) EnumDescriptor() ([]byte, []int) {
 	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{2}
 }
 
-// An application message. The service stores a record's bytes and never rewrites them.
+// An application message. The broker stores a record's bytes and never rewrites them.
 type Record struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Optional routing key. Records with the same key go to the same queue: XXH64(key, seed 0) modulo the queue count.
@@ -221,16 +221,16 @@ type Record struct {
 	Body []byte `protobuf:"bytes,5,opt,name=body,proto3" json:"body,omitempty"`
 	// A hint for the consumer that does not affect delivery order. The default is 0. [level, 0 to 9]
 	Priority uint32 `protobuf:"varint,6,opt,name=priority,proto3" json:"priority,omitempty"`
-	// When the producer created the record; 0 = not set. The service ignores it. [Unix ms, -2^63 to 2^63 - 1]
+	// When the producer created the record; 0 = not set. The broker ignores it. [Unix ms, -2^63 to 2^63 - 1]
 	BornTimeMs int64 `protobuf:"varint,7,opt,name=born_time_ms,json=bornTimeMs,proto3" json:"born_time_ms,omitempty"`
-	// How the body is compressed. The service never decompresses it.
+	// How the body is compressed. The broker never decompresses it.
 	Compression Compression `protobuf:"varint,8,opt,name=compression,proto3,enum=tallymq.v1.Compression" json:"compression,omitempty"`
 	// Size of the body before compression; required unless compression is NONE. [bytes, 0 to 2^64 - 1]
 	PlainBytes uint64 `protobuf:"varint,9,opt,name=plain_bytes,json=plainBytes,proto3" json:"plain_bytes,omitempty"`
 	// In a half message, the database of its transaction; 0 = not set. Only a producer that uses that database may answer
-	// a check with a rollback. The service ignores it. [hash, 0 to 2^64 - 1]
+	// a check with a rollback. The broker ignores it. [hash, 0 to 2^64 - 1]
 	Database uint64 `protobuf:"fixed64,10,opt,name=database,proto3" json:"database,omitempty"`
-	// The server that held that database at the time. The service ignores it. [hash, 0 to 2^64 - 1]
+	// The server that held that database at the time. The broker ignores it. [hash, 0 to 2^64 - 1]
 	DatabaseServer uint64 `protobuf:"fixed64,11,opt,name=database_server,json=databaseServer,proto3" json:"database_server,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
@@ -444,7 +444,7 @@ func (x *RecordBatch) GetRecords() []*Record {
 	return nil
 }
 
-// The metadata that lets the service handle a batch without parsing it.
+// The metadata that lets the broker handle a batch without parsing it.
 type BatchHeader struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The topic's name. [name, 1 to 255 bytes]
@@ -453,7 +453,7 @@ type BatchHeader struct {
 	Queue uint32 `protobuf:"varint,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	// The queue count that the client used to choose the queue. It must be one that the topic has or had
 	// (QUEUE_COUNT_CHANGED, definite); QUEUES_ADDED (retryable) tells a client once that there are more. With 0 the
-	// service chooses: for a frame without an identity, a queue that this node leads; for a frame with one, always the
+	// broker chooses: for a frame without an identity, a queue that this node leads; for a frame with one, always the
 	// same queue, so that a retry reaches it (the reply may be NOT_LEADER); on a key-ordered topic, the queue of the
 	// records' key. On such a topic, every record must have a key (KEY_MISSING, definite) that belongs to the batch's
 	// queue (WRONG_QUEUE, definite). Records that belong in other queues because of their priority or added queues are
@@ -537,9 +537,9 @@ func (x *BatchHeader) GetDeliveryTimesMs() []int64 {
 // Records for one queue, and their header.
 type Batch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The metadata that the service reads.
+	// The metadata that the broker reads.
 	Header *BatchHeader `protobuf:"bytes,1,opt,name=header,proto3" json:"header,omitempty"`
-	// The records that the service stores.
+	// The records that the broker stores.
 	Records       *RecordBatch `protobuf:"bytes,2,opt,name=records,proto3" json:"records,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -596,11 +596,11 @@ func (x *Batch) GetRecords() *RecordBatch {
 type FrameIdentity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// A random id of the producer instance. Generate a new one at startup, after a fork and before the sequence wraps.
-	// With 0 the service assigns an identity, and the frame cannot be retried safely. [random number, 0 to 2^64 - 1]
+	// With 0 the broker assigns an identity, and the frame cannot be retried safely. [random number, 0 to 2^64 - 1]
 	Instance uint64 `protobuf:"fixed64,1,opt,name=instance,proto3" json:"instance,omitempty"`
 	// Sequence number of the frame within the instance. Frames may arrive in any order. [sequence, 0 to 2^32 - 1]
 	Sequence uint32 `protobuf:"varint,2,opt,name=sequence,proto3" json:"sequence,omitempty"`
-	// The service rejects the frame after this time (DEADLINE_PASSED, definite); 0 = 60 seconds after arrival. A stored
+	// The broker rejects the frame after this time (DEADLINE_PASSED, definite); 0 = 60 seconds after arrival. A stored
 	// frame is remembered until then, so earlier retries are deduplicated. If a retry is rejected as too late, an earlier
 	// unanswered attempt may still have been stored. [Unix ms, 0 to 15 minutes ahead]
 	DeadlineMs    int64 `protobuf:"varint,3,opt,name=deadline_ms,json=deadlineMs,proto3" json:"deadline_ms,omitempty"`
@@ -1227,11 +1227,11 @@ type PrepareRequest struct {
 	// The batches: at most one per queue, all on the same shard, with at most 16,384 records and 131,072 headers in
 	// total. [1 to 256 elements]
 	Batches []*Batch `protobuf:"bytes,3,rep,name=batches,proto3" json:"batches,omitempty"`
-	// How long to wait for a decision before the first check; 0 = the service's setting (6 s).
+	// How long to wait for a decision before the first check; 0 = the broker's setting (6 s).
 	// [ms, 0 or 1,000 to 86,400,000]
 	CheckAfterMs uint32 `protobuf:"varint,4,opt,name=check_after_ms,json=checkAfterMs,proto3" json:"check_after_ms,omitempty"`
 	// Makes all records of the frame part of one transaction. Rejected while a replica of the shard runs a version
-	// without this feature (JOINT_UNSUPPORTED, definite). An older service ignores it; see PrepareReply.joint.
+	// without this feature (JOINT_UNSUPPORTED, definite). An older broker ignores it; see PrepareReply.joint.
 	//
 	// Types that are valid to be assigned to Joint:
 	//
@@ -1537,7 +1537,7 @@ type PrepareReply struct {
 	Batches []*HalfBatch `protobuf:"bytes,2,rep,name=batches,proto3" json:"batches,omitempty"`
 	// True if an earlier call had already stored this frame.
 	RepeatedFrame bool `protobuf:"varint,3,opt,name=repeated_frame,json=repeatedFrame,proto3" json:"repeated_frame,omitempty"`
-	// True if the service applied the request's `joint`. If it was set and this is false, an older service stored each
+	// True if the broker applied the request's `joint`. If it was set and this is false, an older broker stored each
 	// record as a separate transaction, and the client must roll them back.
 	Joint         bool `protobuf:"varint,4,opt,name=joint,proto3" json:"joint,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2753,7 +2753,7 @@ type SessionHello struct {
 	WantsRecords bool `protobuf:"varint,3,opt,name=wants_records,json=wantsRecords,proto3" json:"wants_records,omitempty"`
 	// Free text for operators. [text, 0 to 255 bytes]
 	Client string `protobuf:"bytes,4,opt,name=client,proto3" json:"client,omitempty"`
-	// The most unanswered checks that this session accepts, from all nodes together. The service's setting (64) applies
+	// The most unanswered checks that this session accepts, from all nodes together. The broker's setting (64) applies
 	// if this is 0 or higher than that setting. [checks, 0 to 10,000]
 	ChecksMax uint32 `protobuf:"varint,5,opt,name=checks_max,json=checksMax,proto3" json:"checks_max,omitempty"`
 	// How often the server sends a heartbeat, so that the client can notice a silent connection; 0 = never. A server
@@ -3336,8 +3336,8 @@ func (*SubscribeRequest_Release) isSubscribeRequest_Request() {}
 
 // Opens a subscription to those queues of a topic that this node leads. Open one to every node.
 //
-// To stop, half-close the stream and read it to its end: the service stops leasing and writes every delivery that it
-// has leased, so that the client can release them. If the stream ends in any other way, the service releases the
+// To stop, half-close the stream and read it to its end: the broker stops leasing and writes every delivery that it
+// has leased, so that the client can release them. If the stream ends in any other way, the broker releases the
 // deliveries that it has not written. Deleting the topic ends the stream with UNKNOWN_TOPIC.
 type SubscribeStart struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3355,7 +3355,7 @@ type SubscribeStart struct {
 	DeliveryRecordsMax uint32 `protobuf:"varint,6,opt,name=delivery_records_max,json=deliveryRecordsMax,proto3" json:"delivery_records_max,omitempty"`
 	// On a key-ordered topic, the most messages of one key to lease at a time; 0 = 1. Use more only if the consumer
 	// handles each key's messages in offset order and, when it gives one back, discards the later ones of that key. The
-	// service redelivers those after it. [records, 0 to 1,024]
+	// broker redelivers those after it. [records, 0 to 1,024]
 	KeyRecordsMax uint32 `protobuf:"varint,7,opt,name=key_records_max,json=keyRecordsMax,proto3" json:"key_records_max,omitempty"`
 	// True: a lease that expires uses no attempt. Its messages are due at once and become suspects (Delivery.suspect);
 	// only the expiry of a lease marked with ExtendRequest.begin_attempt counts. Ignored while a node runs an older
@@ -3518,7 +3518,7 @@ func (x *SubscribeStart) GetHandler() *Handler {
 	return nil
 }
 
-// Identifies the work that a consumer does. A group gives each message to only one of its consumers, so the service
+// Identifies the work that a consumer does. A group gives each message to only one of its consumers, so the broker
 // reports different handlers that consume one topic in one group. It never refuses a consumer for that reason.
 type Handler struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3896,7 +3896,7 @@ type Delivery struct {
 	Attempt uint32 `protobuf:"varint,5,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The lease token, which increases with every lease of the group on this queue. [lease token, 0 to 2^64 - 1]
 	Lease uint64 `protobuf:"varint,6,opt,name=lease,proto3" json:"lease,omitempty"`
-	// When the lease ends, by the service's clock. [Unix ms, 0 to 2^63 - 1]
+	// When the lease ends, by the broker's clock. [Unix ms, 0 to 2^63 - 1]
 	LeaseUntilMs int64 `protobuf:"varint,7,opt,name=lease_until_ms,json=leaseUntilMs,proto3" json:"lease_until_ms,omitempty"`
 	// Instance of the frame that stored the records. [random number, 0 to 2^64 - 1]
 	Instance uint64 `protobuf:"fixed64,8,opt,name=instance,proto3" json:"instance,omitempty"`
@@ -4436,7 +4436,7 @@ func (*ClaimFilterReply) Descriptor() ([]byte, []int) {
 	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{49}
 }
 
-// A broadcast read: long-polls all queues of a topic without a group or leases. The service stores nothing about it.
+// A broadcast read: long-polls all queues of a topic without a group or leases. The broker stores nothing about it.
 type ReadRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the topic, required. [name, 1 to 255 bytes]
@@ -5250,7 +5250,7 @@ type RouteReply struct {
 	Shards []*RouteShard `protobuf:"bytes,3,rep,name=shards,proto3" json:"shards,omitempty"`
 	// The requested topics that exist, in any order. [0 to 256 elements]
 	Topics []*RouteTopic `protobuf:"bytes,4,rep,name=topics,proto3" json:"topics,omitempty"`
-	// The service's time at the reply. Add the time elapsed on a monotonic clock to compute deadlines that do not depend
+	// The broker's time at the reply. Add the time elapsed on a monotonic clock to compute deadlines that do not depend
 	// on the client's wall clock. [Unix ms, 0 to 2^63 - 1]
 	TimeMs int64 `protobuf:"varint,5,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// True if the responding node honours the metadata key `tallymq-forward`.
