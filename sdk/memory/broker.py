@@ -194,7 +194,7 @@ class Broker:
 
         Example:
             broker.stop_clock()
-            tally.publish("reminders", "wake up", delay="1s")
+            tally.publish("reminders", "wake up", delay=timedelta(minutes=1))
             assert broker.messages("reminders") == []
         """
         with self._core.locked():
@@ -210,7 +210,7 @@ class Broker:
             ConfigurationError: `seconds` is negative.
 
         Example:
-            tally.publish("reminders", "wake up", delay="1m")
+            tally.publish("reminders", "wake up", delay=timedelta(minutes=1))
             broker.advance(61)
             assert len(broker.messages("reminders")) == 1
         """
