@@ -389,7 +389,7 @@ async def test_a_key_that_expires_ends_its_streams_and_signs_in_no_more(secured,
     sign_in = partial(secured.core.authenticator.authenticate, Caller("127.0.0.1"))
     ending = [asyncio.create_task(each) for each in streams(secured, await sign_in([f"Bearer {key_id}:{secret}"]))]
     await until(lambda: len(secured.parts.access.authorizer.open_calls._open) == 7)
-    for module in ("access", "identity.verifier"):
+    for module in ("access.authorizer", "identity.verifier"):
         monkeypatch.setattr(f"tallymq.service.core.{module}.time", SimpleNamespace(time=lambda: expires_ms / 1_000 + 1))
     async with asyncio.timeout(SECONDS / 2):
         assert {error.name for error in await asyncio.gather(*ending, return_exceptions=True)} == {"UNAUTHENTICATED"}
