@@ -1,9 +1,10 @@
 """Deletes the key locks, fence rows and markers that a client without a library leaves behind.
 
 The rules are those by which the SDK cleans up while it runs, with one addition. The broker forgets a transaction an
-hour after its decision, so a daily pass finds mostly markers that the broker does not know. The broker never forgets a
+hour after its decision, so a pass may well find markers that the broker does not know. The broker never forgets a
 transaction in doubt, so no check needs such a marker, unless the cluster is restored from a backup. It is therefore
-kept for as long as inbox rows are.
+kept for as long as inbox rows are. Another cluster would not know the marker either, so the broker must first prove
+that it serves the database, by knowing a recent marker.
 """
 
 from __future__ import annotations
@@ -30,6 +31,10 @@ from tallymq.proto.refusals import Error
 LOOKUPS_MAX = 16
 """The most concurrent calls to the broker."""
 HIDDEN = "old markers stay, because only a caller with `describe` on all producer groups sees what is in doubt"
+UNPROVEN = (
+    "old markers stay, because this cluster knows none of the recent markers and may be the wrong one. "
+    "If it is the right one, prune more often: it forgets a commit after an hour"
+)
 
 
 def tables_to_prune(dialect: str) -> Generator[Statement, Rows, list[str]]:
@@ -86,14 +91,15 @@ class Leftovers:
         now_ms = await self._database.run(pruning.clock_ms)
         recent = self._pages(schema.COMMITTED, now_ms - steps.ASKED_MS, now_ms - LEFT_AFTER_MS)
         old = self._pages(schema.COMMITTED, 0, now_ms - max(keep_ms, FENCE_KEPT_MS))
+        obstacle = await self._why_unknown_markers_stay(now_ms)
         problem = ""
         for pages in (recent, old):
             async for ids in pages:
                 states = await self._states(ids)
                 finished = [each for each in states if states[each] == pb.TRANSACTION_STATE_COMMITTED]
                 if pages is old and (unknown := set(ids).difference(states)):
-                    if not await self._sees_all_groups():
-                        raise Skipped(problem or HIDDEN)
+                    if obstacle:
+                        raise Skipped(problem or obstacle)
                     finished += unknown
                 for each, state in states.items():
                     if state == pb.TRANSACTION_STATE_ROLLED_BACK:
@@ -101,6 +107,16 @@ class Leftovers:
                 yield await self._delete(schema.COMMITTED, finished)
         if problem:
             raise Skipped(problem)
+
+    async def _why_unknown_markers_stay(self, now_ms: int) -> str:
+        """Return why a transaction that the broker calls unknown may still be in doubt, or an empty string."""
+        if not await self._sees_all_groups():
+            return HIDDEN
+        # An old marker proves nothing: a cluster that was restored from the right one's backup may know it too.
+        async for ids in self._pages(schema.COMMITTED, now_ms - steps.ASKED_MS, now_ms + LEFT_AFTER_MS):
+            if await self._states(ids):
+                return ""
+        return UNPROVEN
 
     async def _states(self, ids: list[str]) -> dict[str, int]:
         """Return the state of each transaction that the broker knows."""
@@ -116,7 +132,7 @@ class Leftovers:
         return states
 
     async def _sees_all_groups(self) -> bool:
-        """Return whether an unknown transaction is really gone: the broker also calls a forbidden one unknown."""
+        """Return whether the caller may see every transaction: the broker calls a forbidden one unknown."""
         # Only a grant on all groups covers a random name.
         request = pb.ListTransactionsRequest(producer_group=f"-{secrets.token_hex(8)}", limit=1)
         try:

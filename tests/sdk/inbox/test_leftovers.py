@@ -67,13 +67,26 @@ def test_idle_key_locks_become_a_watermark(db, place):
             tally.admin.prune_tables(db.url, keep="1m")
 
 
+def test_a_cluster_that_knows_no_recent_marker_deletes_no_old_one(db, cluster, topic):
+    with cluster.nodes[0].channel() as channel:
+        from_a_backup = prepare(BrokerStub(channel), message("", topic))
+    rows = [(from_a_backup.id, MARKER, ago(50)), ("a" * 32, MARKER, ago(40)), ("b" * 32, MARKER, ago(0))]
+    insert(db, "tallymq_txn", rows)
+    with Tally(cluster.url) as tally:
+        markers = tally.admin.prune_tables(db.url, keep="1d")[-1]
+    assert db.count("tallymq_txn") == len(rows)
+    assert "may be the wrong one" in markers.skipped
+
+
 def test_a_transaction_that_is_hidden_from_the_caller_keeps_its_marker(db, tmp_path):
     with Cluster.create(tmp_path / "node", node_count=1) as cluster:
         cluster.start()
         cluster.create_topic("orders")
         with cluster.nodes[0].channel() as channel:
             in_doubt = prepare(BrokerStub(channel), message())
-        insert(db, "tallymq_txn", [(in_doubt.id, MARKER, ago(40)), ("a" * 32, MARKER, ago(40))])
+            visible = prepare(BrokerStub(channel), message(), group="other")
+        kept = [(in_doubt.id, MARKER, ago(40)), (visible.id, MARKER, ago(0))]
+        insert(db, "tallymq_txn", [*kept, ("a" * 32, MARKER, ago(40))])
         key = AccessKey.generate()
         with Tally(cluster.url, credential=enable_authorization(cluster)) as root:
             root.admin.create_user("cron", key)
@@ -82,4 +95,4 @@ def test_a_transaction_that_is_hidden_from_the_caller_keeps_its_marker(db, tmp_p
                 with Tally(cluster.url, credential=key.credential) as cron:
                     markers = cron.admin.prune_tables(db.url, keep="1d")[-1]
                 assert (markers.deleted, bool(markers.skipped)) == (deleted, not deleted)
-        assert db.ask("SELECT txn_id FROM tallymq_txn") == [(in_doubt.id,)]
+        assert sorted(db.ask("SELECT * FROM tallymq_txn")) == sorted(kept)
