@@ -297,7 +297,8 @@ async def _receive(call: Call) -> ReceiveReply | web.Response | None:
 
 def _batched_event(message: Received) -> dict[str, object]:
     """Return an event with what a single one has in its response's headers."""
-    event = cloud_events.structured(message) | {"tallymqreceipt": message.receipt}
+    event = cloud_events.structured(message) | {"tallymqreceipt": message.receipt, "tallymqcause": message.cause}
+    event["tallymqdedupid"] = message.outbox_id or message.inbox_id
     event |= {"tallymqsuspect": True} if message.suspect else {}
     return event | ({"tallymqfencingtoken": str(message.fencing_token)} if message.fencing_token else {})
 

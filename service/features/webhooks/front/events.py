@@ -36,6 +36,7 @@ def message_event(message: Received) -> tuple[str, bytes]:
         "tallymqkey": message.key,
         "tallymqtag": message.tag,
         "tallymqattempt": message.attempt,
+        "tallymqcause": message.cause,
         # An attribute cannot be a map, or an integer above 32 bits.
         "tallymqheaders": headers and json.dumps(headers),
         "tallymqfencingtoken": message.fencing_token and str(message.fencing_token),

@@ -34,6 +34,17 @@ def attempts(receiver):
     return [each.event["tallymqattempt"] for each in receiver.requests]
 
 
+async def test_what_a_repeated_request_publishes_has_one_idempotency_key(hooks, receiver):
+    await hooks.publish("order")
+    await hooks.create()
+    await hooks.until_settled()
+    for run in range(2):
+        await hooks.publish(run, derived_from=f"{receiver.requests[0].event['tallymqcause']}:1")
+    await hooks.until_settled()
+    order, payment, copy = receiver.requests
+    assert order.id != payment.id == copy.id
+
+
 async def test_a_message_arrives_as_a_signed_cloud_event_and_is_acknowledged(hooks, receiver):
     (identifier,) = await hooks.publish({"name": "李雷"}, key="k", tag="paid", headers={"région": "a\nb"})
     await hooks.create()

@@ -69,6 +69,17 @@ async def test_a_batch_of_events_goes_in_and_comes_out_with_receipts(http: Http)
     await http.ok("POST /v1/ack", json={"receipts": [each["tallymqreceipt"] for each in found]})
 
 
+async def test_batched_events_show_the_copies_from_a_repeated_handler(http: Http) -> None:
+    receive = "POST /v1/topics/orders/groups/billing/receive?max_messages=9&wait_ms=30000&format=cloudevents-batch"
+    await http.ok(PUBLISH, data=b"order")
+    (order,) = await http.ok(receive)
+    for number in (1, 1, 2):
+        await http.ok(f"{PUBLISH}?derived_from={order['tallymqcause']}:{number}", data=b"payment")
+    first, copy, second = (each["tallymqdedupid"] for each in await http.ok(receive))
+    assert first == copy != second
+    assert order["tallymqdedupid"] == order["id"]
+
+
 async def test_an_invalid_event_is_named_and_not_stored(http: Http) -> None:
     valid = {"specversion": "1.0", "id": "1", "source": "/shop", "type": "paid"}
     structured = {"Content-Type": "application/cloudevents+json; charset=utf-8"}
