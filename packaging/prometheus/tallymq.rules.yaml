@@ -269,7 +269,8 @@ groups:
         annotations:
           summary: "The webhook of {{ $labels.group }} has been down, blocked or disabled for ten minutes."
           description: >-
-            `tallymq webhook show GROUP` has the last error. Its messages wait until the topic's retention ends.
+            `tallymq webhook show GROUP` has the last error. Once the group has started on the topic, its messages are
+            kept, also beyond their retention.
       - alert: TallyMQRelayBacklogGrowing
         expr: >-
           max by (job, table, group) (tallymq_relay_backlog_seconds) > 300
@@ -313,8 +314,8 @@ groups:
         annotations:
           summary: "No sink of group {{ $labels.group }} applies {{ $labels.topic }}."
           description: >-
-            Its messages wait until the topic's retention ends. Start `tallymq sink`, or read in its log why it cannot
-            use the database.
+            Start `tallymq sink`, or read in its log why it cannot use the database. Once the group has started on the
+            topic, its messages are kept, also beyond their retention.
       - alert: TallyMQSagaStuck
         expr: max by (job, group, saga) (tallymq_sagas{state="stuck"}) > 0
         for: 1m

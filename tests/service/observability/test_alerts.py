@@ -154,6 +154,12 @@ def test_no_alert_merges_clusters() -> None:
         assert all("job" in labels.split(", ") for labels in re.findall(r" by \((.*?)\)", expression)), name
 
 
+@pytest.mark.parametrize("name", ["GroupWithoutConsumers", "WebhookDown", "SinkDown"])
+def test_an_alert_about_a_stopped_group_says_that_retention_waits(name: str) -> None:
+    rule = RULES.read_text(encoding="utf-8").partition(f"- alert: TallyMQ{name}\n")[2].partition("- alert:")[0]
+    assert "kept, also beyond their retention" in " ".join(rule.split())
+
+
 def test_the_manual_lists_every_alert() -> None:
     page = (RULES.parents[2] / "docs/metrics.md").read_text(encoding="utf-8")
     assert set(re.findall(r"^\| `(TallyMQ\w+)`", page, re.MULTILINE)) == set(rules())
