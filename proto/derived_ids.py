@@ -18,7 +18,10 @@ from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, derived_value
 _DERIVED_FROM = re.compile(
     r"(?:(?P<group>[!-~]{1,255}):(?P<id>[0-9a-f]{32}):(?P<repair_ms>[0-9]{1,18}))?:(?P<position>[1-9][0-9]{0,8})"
 )
-REPEATED = "has the same cause and number as an earlier message with its topic and tag, so an inbox would skip it"
+REPEATED = (
+    "has the same cause and number as an earlier message with its topic and tag, so an inbox would skip it. "
+    "Give it an unused number before you retry it"
+)
 
 
 class Derivation(NamedTuple):

@@ -36,4 +36,4 @@ def test_a_copied_header_and_an_empty_cause_give_no_id(db):
 def test_a_missing_or_repeated_number_rejects_the_row(db):
     take(db, CAUSE, f"{CAUSE}:1", f"{CAUSE}:1")
     (missing,), (repeated,) = db.ask("SELECT reason FROM tallymq_rejected ORDER BY id")
-    assert ("a number from 1" in missing, "same cause and number" in repeated, len(db.outbox())) == (True, True, 1)
+    assert ("a number from 1" in missing, "an unused number" in repeated, len(db.outbox())) == (True, True, 1)
