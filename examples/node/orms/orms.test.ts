@@ -50,7 +50,11 @@ async function expectRefusals<Db>(t: TestContext, database: Database<Db>, add: A
 
 test("Drizzle", (t) => {
   const account = pgTable("account", { id: text().primaryKey(), balance: bigint({ mode: "number" }) });
-  const add: Add<NodePgDatabase> = (db, id, amount) => db.update(account).set({ balance: sql`${account.balance} + ${amount}` }).where(eq(account.id, id));
+  const add: Add<NodePgDatabase> = (db, id, amount) =>
+    db
+      .update(account)
+      .set({ balance: sql`${account.balance} + ${amount}` })
+      .where(eq(account.id, id));
   return expectRefusals(t, withDrizzle(pool), add, [
     [(db) => db.transaction((tx) => add(tx, "lilei", 5)), OWN_TRANSACTION],
     [(db) => db.transaction((tx) => add(tx, "lilei", 5)).catch(() => {}), OWN_TRANSACTION],
@@ -61,7 +65,8 @@ test("Drizzle", (t) => {
 
 test("Prisma", (t) => {
   const prisma = new PrismaClient({ adapter: new PrismaPg(pool) });
-  const add: Add<Prisma.TransactionClient> = (db, id, increment) => db.account.update({ where: { id }, data: { balance: { increment } } });
+  const add: Add<Prisma.TransactionClient> = (db, id, increment) =>
+    db.account.update({ where: { id }, data: { balance: { increment } } });
   return expectRefusals(t, withPrisma(pool), add, [
     [() => prisma.$transaction((tx) => add(tx, "lilei", 5)), SECOND_CONNECTION],
     [() => add(prisma, "lilei", 5), SECOND_CONNECTION],
@@ -93,5 +98,8 @@ test("savepoints and literals are allowed, and a late publish is not", async (t)
 test("an ordinary pool is refused", async (t) => {
   const tally = new Tally({ group: "orms", database: postgres(new pg.Pool({ ...config, allowExitOnIdle: true })) });
   t.after(() => tally.close());
-  await assert.rejects(tally.transaction(async () => {}), /createPool/);
+  await assert.rejects(
+    tally.transaction(async () => {}),
+    /createPool/,
+  );
 });

@@ -2,9 +2,18 @@
 import { createInterface } from "node:readline";
 import { PassThrough } from "node:stream";
 import type { Pool } from "pg";
-import { describe } from "./tallymq/errors.js";
-import { BrokerConnection, createPool, type Database, OutcomeUnknown, postgres, type Publish, Reject, Tally } from "./tallymq/index.js";
 import type { Sql } from "./tallymq/database.js";
+import { describe } from "./tallymq/errors.js";
+import {
+  BrokerConnection,
+  createPool,
+  type Database,
+  OutcomeUnknown,
+  type Publish,
+  postgres,
+  Reject,
+  Tally,
+} from "./tallymq/index.js";
 
 interface Start {
   command: "start";

@@ -3,7 +3,11 @@ import { BrokerConnection, type Check } from "./tallymq/broker.js";
 
 const broker = new BrokerConnection();
 const prepare = (text: string) =>
-  broker.call("Prepare", { producerGroup: "shop", requestId: crypto.randomUUID(), messages: [{ topic: "orders", key: text, body: Buffer.from(text) }] });
+  broker.call("Prepare", {
+    producerGroup: "shop",
+    requestId: crypto.randomUUID(),
+    messages: [{ topic: "orders", key: text, body: Buffer.from(text) }],
+  });
 
 const lamp = await prepare("lamp");
 await broker.call("Commit", { transactionId: lamp.transactionId });

@@ -22,7 +22,9 @@ export function consume(context: Context, topic: string, work: Work): Promise<vo
     if (!message) return;
     const renew = () => broker.call("Extend", { receipts: [message.receipt], leaseMs }).catch(report);
     const renewal = setInterval(renew, leaseMs / 3);
-    await isolateSuspects(message, leaseMs, () => deliver(context, message, work)).finally(() => clearInterval(renewal));
+    await isolateSuspects(message, leaseMs, () => deliver(context, message, work)).finally(() =>
+      clearInterval(renewal),
+    );
   });
 }
 

@@ -27,8 +27,15 @@ class Stale extends Error {}
 export type Handler<Db> = (message: Received, db: Db, publish: Publish) => Promise<unknown>;
 
 const isOrdered = (message: Received) => message.fencingToken !== "0";
-const keyOf = (group: string, { topic, keyHash, queue, fencingToken }: Received) => [group, topic, keyHash, queue, fencingToken];
-const timeOf = (message: Received, copyTimeMs = 0) => Math.max(copyTimeMs || Number(message.visibleTimeMs), Number(message.replayEpoch));
+const keyOf = (group: string, { topic, keyHash, queue, fencingToken }: Received) => [
+  group,
+  topic,
+  keyHash,
+  queue,
+  fencingToken,
+];
+const timeOf = (message: Received, copyTimeMs = 0) =>
+  Math.max(copyTimeMs || Number(message.visibleTimeMs), Number(message.replayEpoch));
 
 /** Runs the handler in one transaction with the message's inbox rows, unless they exist. */
 export async function applyOnce<Db>(context: Context<Db>, message: Received, handle: Handler<Db>): Promise<void> {

@@ -16,7 +16,11 @@ type Prepared = { transactionId: string; id: string };
 export type Publish = (topic: string, body: unknown, options?: Omit<Message, "topic" | "body" | "derivedFrom">) => void;
 
 /** Runs work, and then prepares its messages. The rows are locked by then, so a key's messages keep commit order. */
-export async function transaction<Db, T>(context: Context<Db>, work: (db: Db, publish: Publish, sql: Sql) => Promise<T>, cause = ""): Promise<T> {
+export async function transaction<Db, T>(
+  context: Context<Db>,
+  work: (db: Db, publish: Publish, sql: Sql) => Promise<T>,
+  cause = "",
+): Promise<T> {
   const messages: Message[] = [];
   let prepared: Prepared | undefined;
   const result = await transact(context.database, async (db, sql) => {
@@ -58,7 +62,11 @@ async function prepare(context: Context, messages: Message[], database: string):
     return await broker.call("Prepare", request);
   } catch (error) {
     // The messages may be stored, and would hold up their keys until a check. A repeat reveals their transaction.
-    if (error instanceof Unavailable) broker.call("Prepare", request).then((late) => rollBack(context, late)).catch(report);
+    if (error instanceof Unavailable)
+      broker
+        .call("Prepare", request)
+        .then((late) => rollBack(context, late))
+        .catch(report);
     throw error;
   }
 }
