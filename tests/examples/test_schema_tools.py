@@ -1,0 +1,66 @@
+"""With the settings of docs/tables.md, Drizzle and Prisma change a model's table and keep the client's tables.
+
+Prisma 6 runs its schema engine as WebAssembly. Prisma 7 takes the same settings, but downloads its engine.
+"""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tallymq.databases import schema
+from tests.support import toolchains
+from tests.support.servers import Postgres
+
+TOOLS = Path(__file__).parent / "schema_tools"
+PAGE = (toolchains.ROOT / "docs/tables.md").read_text("utf-8")
+SETTINGS = dict(re.findall(r"`(\w+)\.config\.ts`[^`]*```ts\n(.*?)```", PAGE, re.DOTALL))
+PUSH = {"drizzle": ("node_modules/.bin/drizzle-kit", "push"), "prisma": ("node_modules/.bin/prisma", "db", "push")}
+FILES = {
+    "drizzle.config.ts": """export default {
+        dialect: "postgresql", schema: "schema.ts", dbCredentials: { url: process.env.DATABASE_URL }, SETTINGS };""",
+    "schema.ts": """import { pgTable, text } from "drizzle-orm/pg-core";
+        export const account = pgTable("account", { id: text().primaryKey(), name: text() });""",
+    "prisma.config.ts": """import { PrismaPg } from "@prisma/adapter-pg";
+        const settings = { SETTINGS };
+        export default { ...settings, experimental: { ...settings.experimental, adapter: true }, engine: "js",
+            adapter: async () => new PrismaPg({ connectionString: process.env.DATABASE_URL }) };""",
+    "schema.prisma": """datasource db {
+            provider = "postgresql"
+            url = env("DATABASE_URL")
+        }
+        model account {
+            id String @id
+            name String?
+        }""",
+}
+OUR_RELATIONS = "SELECT relname FROM pg_class WHERE starts_with(relname, 'tallymq_') ORDER BY 1"
+
+
+def test_the_settings_for_prisma_name_every_table():
+    (names,) = re.findall(r'external: "(.*)"', SETTINGS["prisma"])
+    assert {f"tallymq_{name}" for name in names.split()} == set(schema.table_names())
+
+
+@pytest.mark.soak
+@pytest.mark.needs_npm
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("tool", PUSH)
+def test_a_push_keeps_the_tables_only_with_the_settings(tool, tmp_path):
+    toolchains.install_npm(TOOLS)
+    (tmp_path / "node_modules").symlink_to(TOOLS / "node_modules")
+
+    def push(settings):
+        for name, text in FILES.items():
+            (tmp_path / name).write_text(text.replace("SETTINGS", settings), "utf-8")
+        return toolchains.run(tmp_path, "node", *PUSH[tool], DATABASE_URL=server.url, **toolchains.OFFLINE_PRISMA)
+
+    with Postgres() as server, server.connect() as db:
+        for sql in (*schema.statements("postgresql"), "CREATE TABLE account (id text PRIMARY KEY)"):
+            db.execute(sql)
+        before = db.execute(OUR_RELATIONS).fetchall()
+        assert re.search("Changes applied|now in sync", push(SETTINGS[tool]))
+        assert db.execute("SELECT name FROM account").fetchall() == []
+        assert db.execute(OUR_RELATIONS).fetchall() == before
+        push("")
+        assert db.execute(OUR_RELATIONS).fetchall() == []
