@@ -96,7 +96,7 @@ class Bank:
         self._stack = stack
         self._environment = os.environ | {"TALLYMQ_SERVER": address, "DATABASE_URL": postgres.url}
         self.db = stack.enter_context(postgres.connect())
-        self.db.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+        self.db.execute("DROP SCHEMA IF EXISTS public, tallymq CASCADE; CREATE SCHEMA public")
         accounts = (toolchains.EXAMPLES / "accounts.sql").read_text("utf-8")
         for sql in (*schema.statements("postgresql"), accounts, COMMIT_GATE):
             self.db.execute(sql)
@@ -179,6 +179,10 @@ def test_the_example_is_linted_and_its_lock_file_names_no_registry():
 def test_drizzle_and_prisma_work_and_cannot_leave_the_transaction(bank, cluster, postgres):
     toolchains.build_node()
     toolchains.build_node("build:orms")
+    # The tables are where docs/tables.md puts them for these ORMs.
+    bank.db.execute("CREATE SCHEMA tallymq; ALTER DATABASE postgres SET search_path = public, tallymq")
+    for table in schema.table_names():
+        bank.db.execute(f"ALTER TABLE {table} SET SCHEMA tallymq")
     cluster.create_topic("credits")
     quick = admin_pb2.GroupSettings(backoff_ms_min=10, backoff_ms_max=10)
     administer(cluster, "PutGroup", admin_pb2.PutGroupRequest(name="orms", settings=quick))

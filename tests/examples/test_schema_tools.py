@@ -1,9 +1,11 @@
 """With the settings of docs/tables.md, Drizzle and Prisma change a model's table and keep the client's tables.
 
-Prisma 6 runs its schema engine as WebAssembly. Prisma 7 takes the same settings, but downloads its engine.
+Prisma 6 runs its schema engine as WebAssembly. Prisma 7 would download a binary from outside npm.
 """
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -15,16 +17,23 @@ from tests.support.servers import Postgres
 TOOLS = Path(__file__).parent / "schema_tools"
 PAGE = (toolchains.ROOT / "docs/tables.md").read_text("utf-8")
 SETTINGS = dict(re.findall(r"`(\w+)\.config\.ts`[^`]*```ts\n(.*?)```", PAGE, re.DOTALL))
+SEQUENCES = "".join(f'export const {name} = pgSequence("{name}");' for name in re.findall(r"tallymq_\w+_seq", PAGE))
 PUSH = {"drizzle": ("node_modules/.bin/drizzle-kit", "push"), "prisma": ("node_modules/.bin/prisma", "db", "push")}
 FILES = {
     "drizzle.config.ts": """export default {
         dialect: "postgresql", schema: "schema.ts", dbCredentials: { url: process.env.DATABASE_URL }, SETTINGS };""",
-    "schema.ts": """import { pgTable, text } from "drizzle-orm/pg-core";
-        export const account = pgTable("account", { id: text().primaryKey(), name: text() });""",
+    "schema.ts": """import { pgSequence, pgTable, text } from "drizzle-orm/pg-core";
+        export const account = pgTable("account", { id: text().primaryKey(), name: text() }); SEQUENCES""",
     "prisma.config.ts": """import { PrismaPg } from "@prisma/adapter-pg";
+        import pg from "pg";
+        // This adapter cannot read the catalog's types char, name and name[], so present them as text.
+        const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL, allowExitOnIdle: true });
+        pool.on("connect", (client) => client.connection.prependListener("rowDescription", ({ fields }) => {
+            for (const it of fields) it.dataTypeID = { 18: 25, 19: 25, 1003: 1009 }[it.dataTypeID] ?? it.dataTypeID;
+        }));
         const settings = { SETTINGS };
         export default { ...settings, experimental: { ...settings.experimental, adapter: true }, engine: "js",
-            adapter: async () => new PrismaPg({ connectionString: process.env.DATABASE_URL }) };""",
+            adapter: async () => new PrismaPg(pool) };""",
     "schema.prisma": """datasource db {
             provider = "postgresql"
             url = env("DATABASE_URL")
@@ -46,21 +55,28 @@ def test_the_settings_for_prisma_name_every_table():
 @pytest.mark.needs_npm
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("tool", PUSH)
-def test_a_push_keeps_the_tables_only_with_the_settings(tool, tmp_path):
+def test_a_push_keeps_the_tables_only_with_the_settings_or_in_their_own_schema(tool, tmp_path):
     toolchains.install_npm(TOOLS)
     (tmp_path / "node_modules").symlink_to(TOOLS / "node_modules")
 
-    def push(settings):
+    def push(settings="", sequences=""):
         for name, text in FILES.items():
-            (tmp_path / name).write_text(text.replace("SETTINGS", settings), "utf-8")
-        return toolchains.run(tmp_path, "node", *PUSH[tool], DATABASE_URL=server.url, **toolchains.OFFLINE_PRISMA)
+            (tmp_path / name).write_text(text.replace("SETTINGS", settings).replace("SEQUENCES", sequences), "utf-8")
+        said = toolchains.run(tmp_path, "node", *PUSH[tool], DATABASE_URL=server.url, **toolchains.OFFLINE_PRISMA)
+        assert re.search("Changes applied|No changes|in sync", said)  # drizzle-kit exits with 0 after an error.
 
     with Postgres() as server, server.connect() as db:
         for sql in (*schema.statements("postgresql"), "CREATE TABLE account (id text PRIMARY KEY)"):
             db.execute(sql)
         before = db.execute(OUR_RELATIONS).fetchall()
-        assert re.search("Changes applied|now in sync", push(SETTINGS[tool]))
+        push(SETTINGS[tool], SEQUENCES)
         assert db.execute("SELECT name FROM account").fetchall() == []
         assert db.execute(OUR_RELATIONS).fetchall() == before
-        push("")
+        push()
         assert db.execute(OUR_RELATIONS).fetchall() == []
+
+        db.execute(re.search("'(CREATE SCHEMA.*)'", PAGE)[1].replace("bank", "postgres"))
+        for url in (f"{server.url}&schema=tallymq", server.url):  # The second finds the tables of the first.
+            subprocess.run([sys.executable, "-m", "tallymq.cli", "migrate", "--apply", url], timeout=120, check=True)
+        push()
+        assert db.execute(OUR_RELATIONS).fetchall() == before
