@@ -1,4 +1,4 @@
-// Each handler makes a mistake in its first attempt. tests/examples/test_other_languages.py starts the servers.
+// What the conformance suite cannot reach. tests/examples/test_other_languages.py starts the servers.
 import assert from "node:assert/strict";
 import { EventEmitter, once } from "node:events";
 import { after, type TestContext, test } from "node:test";
@@ -8,7 +8,8 @@ import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { bigint, pgTable, text } from "drizzle-orm/pg-core";
 import pg from "pg";
 import { addToBalance } from "../src/accounts.js";
-import { createPool, type Database, postgres, Tally } from "../src/tallymq/index.js";
+import { Unavailable } from "../src/tallymq/errors.js";
+import { BrokerConnection, createPool, type Database, postgres, Tally } from "../src/tallymq/index.js";
 import { database as withDrizzle } from "./drizzle.js";
 import { type Prisma, PrismaClient } from "./generated/client.js";
 import { database as withPrisma } from "./prisma.js";
@@ -102,4 +103,30 @@ test("an ordinary pool is refused", async (t) => {
     tally.transaction(async () => {}),
     /createPool/,
   );
+});
+
+test("a prepare whose reply is lost is rolled back without a check", async (t) => {
+  const broker = new BrokerConnection();
+  const call = broker.call.bind(broker);
+  const replies = new EventEmitter();
+  let isFirst = true;
+  broker.call = async (method, request) => {
+    const reply = await call(method, request);
+    replies.emit(method, reply);
+    if (!isFirst) return reply;
+    isFirst = false;
+    throw new Unavailable("no reply");
+  };
+  const tally = new Tally({ group: "orms", database: postgres(pool), broker, checkAfterMs: 600_000 });
+  t.after(() => tally.close());
+  const signal = AbortSignal.timeout(60_000);
+  const [[lost]] = await Promise.all([
+    once(replies, "Prepare", { signal }),
+    once(replies, "Rollback", { signal }),
+    assert.rejects(
+      tally.transaction(async (_db, publish) => publish("credits", 0)),
+      Unavailable,
+    ),
+  ]);
+  await assert.rejects(call("Commit", lost), /ALREADY_ROLLED_BACK/);
 });

@@ -46,7 +46,7 @@ export class Tally<Db> {
     }
   }
 
-  /** Stops receiving, and waits for the running handlers. End the pool afterwards. */
+  /** Stops receiving, and waits for the running handlers. Await your own transactions first, and end the pool last. */
   async close(): Promise<void> {
     this.stop.abort();
     await Promise.all(this.loops);
