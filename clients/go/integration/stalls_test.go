@@ -28,6 +28,7 @@ func TestQueryTimeoutUsesOneAttempt(t *testing.T) {
 				return errors.Join(errExpected, errorOf(tallysql.Unwrap(tx).ExecContext(ctx, slow)))
 			}
 			tx.ExecContext(ctx, slow)
+			<-ctx.Done()
 			return errExpected // It hides the cause.
 		})
 		d.start(s.Run)

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -124,7 +125,7 @@ func (g *Guard) hasTimedOut() bool {
 func (g *Guard) ExplainsLoss(failure error) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, cause := range []error{context.DeadlineExceeded, context.Canceled, ErrEnded} {
+	for _, cause := range []error{context.DeadlineExceeded, context.Canceled, os.ErrDeadlineExceeded, ErrEnded} {
 		if errors.Is(failure, cause) || hasText(failure, cause.Error()) {
 			return true
 		}
