@@ -37,7 +37,7 @@ def proxied_node() -> Iterator[ProxiedNode]:
         folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="tallymq-node-"))
         cluster = stack.enter_context(Cluster.create(Path(folder), node_count=1, settings=settings))
         (node,) = cluster.nodes
-        node.program = ("-P", str(Path(__file__).with_name("node_program.py")))
+        node.program = ("-P", str(Path(__file__).with_name("broker_program.py")))
         cluster.start()
         yield ProxiedNode(
             proxy=stack.enter_context(TcpProxy(node.client_address, port=port)),

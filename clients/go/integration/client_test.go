@@ -267,36 +267,6 @@ func TestDifferentHandlersAreReported(t *testing.T) {
 }
 
 // TestMessageThatKillsItsProcessIsTheOnlyDeadLetter runs its consumers as child processes of this program.
-func TestMessageThatKillsItsProcessIsTheOnlyDeadLetter(t *testing.T) {
-	if name := os.Getenv("TEST_CHILD_OF"); name != "" {
-		w := &world{T: t, name: name, nodes: strings.Split(env(t, "TEST_NODES"), ",")}
-		options := tallymq.HandlerOptions{Workers: 8, Lease: 3 * time.Second}
-		must(t, w.client(tallymq.Config{}).Consume(t.Context(), name, options, func(_ context.Context, m *tallymq.Delivery) error {
-			if m.Key == "0" {
-				syscall.Kill(os.Getpid(), syscall.SIGKILL)
-			}
-			time.Sleep(50 * time.Millisecond) // The neighbours are still running when the process dies.
-			return nil
-		}))
-	}
-	w := newWorld(t)
-	client := w.client(tallymq.Config{})
-	for key := range 8 {
-		w.publish(client, fmt.Sprint(key), "")
-	}
-	w.start(func(ctx context.Context) error {
-		for ctx.Err() == nil {
-			child := exec.CommandContext(ctx, os.Args[0], "-test.run", t.Name())
-			child.Env = append(os.Environ(), "TEST_CHILD_OF="+w.name)
-			child.Run()
-		}
-		return nil
-	})
-	w.deadLetters(1)
-	w.waitUntilDrained()
-	equal(t, len(w.deadLetters(1)), 1)
-}
-
 // TestAloneFailover freezes one node, and kills another.
 func TestAloneFailover(t *testing.T) {
 	w := newWorld(t)

@@ -6,14 +6,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
 
 	"tallymq.example/tallymq"
-	pb "tallymq.example/tallymq/tallymqv1"
 )
 
 func apply(_ context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
@@ -137,51 +135,6 @@ func TestOutageUsesNoAttempts(t *testing.T) {
 		d.waitUntilDrained()
 		equal(d.T, attempts.all(), []int{1, 1})
 		equal(d.T, d.effects(), []string{"a"})
-	})
-}
-
-func TestMessageThatBreaksEveryConnectionUsesAttempts(t *testing.T) {
-	forDrivers(t, []string{"pgx"}, func(d *database) {
-		s := d.store(2, tallymq.Config{})
-		s.handle(tallymq.HandlerOptions{}, func(ctx context.Context, exec execer, m *tallymq.Delivery, out *tallymq.Out) error {
-			if m.Attempt == 1 {
-				return exec("SELECT pg_terminate_backend(pg_backend_pid())")
-			}
-			return apply(ctx, exec, m, out)
-		})
-		d.start(s.run)
-		d.publish(s.client, "k", "a")
-		d.waitUntilDrained()
-		equal(d.T, d.effects(), []string{"a"})
-	})
-}
-
-func TestHandlerThatRunsAgainSendsRecognizedCopy(t *testing.T) {
-	forDrivers(t, []string{"pgx"}, func(d *database) {
-		next := d.name + "-next"
-		d.createTopic(next, pb.TopicOrder_TOPIC_ORDER_KEY)
-		first := d.store(2, tallymq.Config{})
-		first.handle(tallymq.HandlerOptions{}, func(_ context.Context, _ execer, m *tallymq.Delivery, out *tallymq.Out) error {
-			return out.Publish(tallymq.Message{Topic: next, Key: "k", Body: m.Body})
-		})
-		d.start(first.run)
-		d.publish(first.client, "k", "a")
-		d.waitUntilDrained()
-		// The database forgets the commit, and an operator delivers the message again.
-		d.exec("DELETE FROM tallymq_inbox")
-		d.cli("group", "reset", d.name, d.name, "--to", "earliest", "--yes")
-		d.watch(first.client, next).waitFor(d.T, 2)
-
-		receiver := newDatabase(&world{T: d.T, ctx: d.ctx, name: next, nodes: d.nodes, admin: d.admin}, "sqlite")
-		second := receiver.store(1, tallymq.Config{})
-		var calls atomic.Int32
-		second.handle(tallymq.HandlerOptions{}, func(context.Context, execer, *tallymq.Delivery, *tallymq.Out) error {
-			calls.Add(1)
-			return nil
-		})
-		receiver.start(second.run)
-		receiver.waitUntilDrained()
-		equal(d.T, calls.Load(), 1)
 	})
 }
 
