@@ -29,7 +29,7 @@ class TracedDelivery:
     Attributes:
         group: The group.
         state: "skipped": the group started after it, or was reset past it. "passed": the group is past it, and the
-            service cannot tell whether a consumer handled it.
+            broker cannot tell whether a consumer handled it.
         attempts: The deliveries of a message that is in flight, retrying or dead.
         time: When its lease ends, its retry is due or it died.
         error: Why its last attempt failed, if that is recorded.
@@ -38,6 +38,10 @@ class TracedDelivery:
         redriven: Whether the state is that after a redrive, a repair or a RocketMQ consumer's retry.
         inbox: Whether the inbox has its row; "pruned" if that may have been deleted. None if it was not checked.
         overtaken: For a dead letter, whether a later message of its key has overtaken it. Otherwise None.
+
+    Example:
+        for delivery in tally.admin.trace_message("order-17").messages[0].groups:
+            print(delivery.group, delivery.state)
     """
 
     group: str
@@ -56,7 +60,7 @@ class TracedDelivery:
 
 @result
 class TracedMessage:
-    """A message that the service has, or remembers.
+    """A message that the broker has, or remembers.
 
     Attributes:
         message_id: Its id.
@@ -70,6 +74,10 @@ class TracedMessage:
         producer_group: Its producers, if it is in doubt or rolled back.
         transaction_id: Likewise its transaction.
         groups: The consumer groups with a position on its queue.
+
+    Example:
+        for traced in tally.admin.trace_message("order-17").messages:
+            print(traced.topic, traced.state)
     """
 
     message_id: str
@@ -98,6 +106,10 @@ class TracedRow:
         topic: The message's topic.
         group: The producer or consumer group, if the table has one.
         error: Why it was rejected.
+
+    Example:
+        for row in tally.admin.trace_message("order-17", inbox="sqlite:///b.db").rows:
+            print(row.table, row.state)
     """
 
     table: str
@@ -115,6 +127,10 @@ class TraceAdvice:
     Attributes:
         reason: Why.
         command: A shell command. It has DATABASE_URL in place of a database's address.
+
+    Example:
+        for advice in tally.admin.trace_message("order-17").advice:
+            print(advice.reason, advice.command)
     """
 
     reason: str
@@ -132,6 +148,10 @@ class MessageTrace:
         is_complete: False if a failure, a missing grant or the limit kept stored messages from the search.
         unchecked: A sentence for each thing that could not be checked.
         advice: What to do next.
+
+    Example:
+        trace = tally.admin.trace_message("order-17")
+        print(trace.is_complete, trace.unchecked)
     """
 
     messages: tuple[TracedMessage, ...]
@@ -175,7 +195,7 @@ class TraceOperations(Caller):
             limit: How many messages at most, 1 to 1,000.
             progress: Called on the client's event loop with the shards and queues that are done, their total, and the
                 number of messages read.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             What was found. A shard or database that fails is listed in `unchecked`.
@@ -204,7 +224,7 @@ class TraceOperations(Caller):
         except Unavailable as error:
             if not tables.rows:
                 raise
-            search.note("the service", error.message)
+            search.note("the broker", error.message)
         await _read(search, "the sender's database", sender if has_sender else None, tables.read_markers)
         await _read(search, "the inbox's database", receiver, tables.read_inbox)
         return _report(search, tables, has_sender=sender is not None, has_inbox=receiver is not None)

@@ -105,7 +105,8 @@ class ListenerTest {
     }
 
     static class Forwarding extends Recording {
-        @Autowired Tally tally;
+        @Autowired
+        Tally tally;
 
         @TallyListener(topic = "${topic}", maxAttempts = 1)
         void receive(String topic, Delivery delivery) {
@@ -116,12 +117,15 @@ class ListenerTest {
 
     @Test
     void aPublishThatTheBrokerPutsOffUsesNoAttempt() throws Exception {
-        try (App next = new App().start(); App app = new App("tallymq.timeout=8s").start(Calls.class, Forwarding.class)) {
-            assertThat(App.cli("topic", "update", next.name, "--pause").waitFor()).isZero();
+        try (App next = new App().start();
+                App app = new App("tallymq.timeout=8s").start(Calls.class, Forwarding.class)) {
+            assertThat(App.cli("topic", "update", next.name, "--pause").waitFor())
+                    .isZero();
             app.send(app.message(next.name));
             expect(app, "attempt1", "attempt1");
             App.await("bad health", () -> app.health().contains("TOPIC_PAUSED"));
-            assertThat(App.cli("topic", "update", next.name, "--resume").waitFor()).isZero();
+            assertThat(App.cli("topic", "update", next.name, "--resume").waitFor())
+                    .isZero();
             App.await("good health", () -> app.health().startsWith("UP"));
         }
     }

@@ -75,7 +75,10 @@ final class Leases {
     synchronized void acknowledge(Received message) {
         toAcknowledge.add(message.raw().getReceipt());
         lingerMs = message.raw().getFencingToken() != 0 || message.raw().getSuspect() ? 0 : LINGER_MS;
-        if (!isAcknowledging) { scheduleAcknowledgements(); } }
+        if (!isAcknowledging) {
+            scheduleAcknowledgements();
+        }
+    }
 
     void fail(Received message, Throwable error) {
         var request = NackRequest.newBuilder().addReceipts(message.raw().getReceipt());
@@ -101,14 +104,17 @@ final class Leases {
 
     private synchronized void scheduleAcknowledgements() {
         isAcknowledging = !toAcknowledge.isEmpty();
-        if (isAcknowledging) { broker.timer().schedule(this::sendAcknowledgements, lingerMs, TimeUnit.MILLISECONDS); }
+        if (isAcknowledging) {
+            broker.timer().schedule(this::sendAcknowledgements, lingerMs, TimeUnit.MILLISECONDS);
+        }
     }
 
     private synchronized void sendAcknowledgements() {
         var request = AckRequest.newBuilder().addAllReceipts(toAcknowledge).build();
         toAcknowledge.clear();
         // A shard without a leader must not delay the acknowledgements of the other shards for long.
-        settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList()).copy()
+        settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList())
+                .copy()
                 .orTimeout(250, TimeUnit.MILLISECONDS)
                 .whenCompleteAsync((reply, error) -> scheduleAcknowledgements(), broker.timer());
     }

@@ -30,7 +30,8 @@ final class Preparer {
 
     Preparer(Settings settings, Broker broker, Problems problems) {
         this.settings = settings;
-        this.broker = broker; this.problems = problems;
+        this.broker = broker;
+        this.problems = problems;
     }
 
     Half prepare(Encoded encoded, String derivedFrom, String database) {
@@ -45,7 +46,12 @@ final class Preparer {
         var call = broker.start(BrokerGrpc.getPrepareMethod(), request);
         try {
             PrepareTransactionReply reply = Broker.await(call);
-if (reply.getDatabase().isEmpty()) { problems.logRarely(Level.WARNING, "A node is older than 0.5.0", "its messages are not protected from a repair, or from checks on a copy of the database."); }
+            if (reply.getDatabase().isEmpty()) {
+                problems.logRarely(
+                        Level.WARNING,
+                        "A node is older than 0.5.0",
+                        "its messages are not protected from a repair, or from checks on a copy of the database.");
+            }
             return new Half(reply.getId(), reply.getTransactionId(), database, nowMs);
         } catch (TallyException error) {
             if (error.errorName().isEmpty() || error.isRetryable()) {
