@@ -6,14 +6,15 @@ import subprocess
 import sys
 import zipfile
 from contextlib import ExitStack
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 import xxhash
 
-import tallymq
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
+from tallymq.admin import AccessKey
 from tests.support import java, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.forks import run_cli
@@ -71,7 +72,11 @@ def test_the_situations_and_the_starter(cluster, boot, database):
 def test_tls_and_tokens(tmp_path):
     with Cluster.create(tmp_path, operator="operator") as secure, Postgres() as server:
         secure.start()
-        variables = {"TEST_TOKEN": enable_authorization(secure), "TEST_CERTIFICATES": str(tmp_path / "certs")}
+        variables = {
+            "TEST_TOKEN": enable_authorization(secure, "root"),
+            "TEST_UNKNOWN_TOKEN": AccessKey.generate().credential,
+            "TEST_CERTIFICATES": str(tmp_path / "certs"),
+        }
         assert_junit_passes(java.BOOT_4, "Secure", secure, server, **variables)
 
 
@@ -106,7 +111,7 @@ def test_the_example_works_with_the_tools(cluster):
 
 def test_the_jars_have_only_private_classes_and_describe_each_setting():
     java.install_library()
-    with zipfile.ZipFile(java.LIBRARY / f"core/target/tallymq-core-{tallymq.__version__}.jar") as jar:
+    with zipfile.ZipFile(java.LIBRARY / f"core/target/tallymq-core-{version('tallymq')}.jar") as jar:
         names = [name for name in jar.namelist() if not name.endswith("/")]
     exposed = [name for name in names if name.endswith(".class") or name.startswith("META-INF/services/")]
     assert [name for name in exposed if not name.startswith(("tallymq/", "META-INF/services/tallymq.shaded."))] == []

@@ -1,12 +1,12 @@
 """What the Java library repeats from other parts of the repository agrees with them. This needs no Java."""
 
 import re
+from importlib.metadata import version
 
 from google.protobuf import any_pb2
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
 from google.rpc import error_details_pb2, status_pb2
 
-import tallymq
 from tallymq.proto import admin_pb2, messaging_pb2
 from tests.support.java import LIBRARY
 
@@ -36,4 +36,4 @@ def declaration(field):
 
 
 def test_the_library_has_the_version_of_the_product():
-    assert re.search("<version>(.*)</version>", (LIBRARY / "pom.xml").read_text("utf-8"))[1] == tallymq.__version__
+    assert re.search("<version>(.*)</version>", (LIBRARY / "pom.xml").read_text("utf-8"))[1] == version("tallymq")

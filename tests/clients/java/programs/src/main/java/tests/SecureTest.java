@@ -20,7 +20,8 @@ class SecureTest {
 
     @Test
     void aWrongTokenOrAuthorityStopsTheStart() {
-        assertThatThrownBy(() -> start("tallymq.token=wrong")).hasStackTraceContaining("UNAUTHENTICATED");
+        assertThatThrownBy(() -> start("tallymq.token=" + System.getenv("TEST_UNKNOWN_TOKEN")))
+                .hasStackTraceContaining("UNAUTHENTICATED");
         assertThatThrownBy(() -> new App("tallymq.ssl.enabled=true", "tallymq.timeout=5s").start())
                 .hasStackTraceContaining("TLS settings");
     }

@@ -32,7 +32,9 @@ final class BrokerException extends TallyException {
                 ? "The broker at " + node + " did not answer. If this lasts, check the nodes and the TLS settings: "
                         + Causes.describe(cause)
                 : String.valueOf(Status.fromThrowable(cause).getDescription());
-        return new BrokerException(text, cause, info);
+        // Only the simple API puts the name into the text.
+        return new BrokerException(
+                text.contains(info.getReason()) ? text : info.getReason() + ": " + text, cause, info);
     }
 
     private BrokerException(String text, Throwable cause, ErrorInfo info) {
