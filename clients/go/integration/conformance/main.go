@@ -116,8 +116,10 @@ func runWithSQL(settings command, client *tallymq.Client, db *sql.DB, dialect ta
 	defer db.Close()
 	db.SetMaxOpenConns(settings.PoolSize)
 	service[tallysql.Tx]{
-		store:      must(tallysql.New(client, db, dialect)),
-		exec:       func(ctx context.Context, tx tallysql.Tx, text string) error { return errorOf(tx.ExecContext(ctx, text)) },
+		store: must(tallysql.New(client, db, dialect)),
+		exec: func(ctx context.Context, tx tallysql.Tx, text string) error {
+			return errorOf(tx.ExecContext(ctx, text))
+		},
 		execInPool: func(ctx context.Context, text string) error { return errorOf(db.ExecContext(ctx, text)) },
 	}.run(settings, client)
 }
