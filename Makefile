@@ -26,7 +26,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of programs. Without cached bytecode each of them would compile all of TallyMQ.
 export PYTHONDONTWRITEBYTECODE :=
 # The programs that .ci/provision installs.
-export PATH := $(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(PATH):/usr/local/go/bin
+export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(PATH):/usr/local/go/bin
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
@@ -252,7 +252,7 @@ lint: .venv/installed
 	@$(BIN)/ruff check $(OURS)
 
 imports: .venv/installed
-	@$(BIN)/lint-imports --no-cache
+	@$(BIN)/lint-imports --config import-contracts.toml --no-cache
 
 types: .venv/installed
 	@$(BIN)/mypy
@@ -319,7 +319,7 @@ bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.jso
 
 clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
-	rm -rf examples/go/bank examples/java/target examples/spring/target examples/node/node_modules
+	rm -rf examples/go/bank examples/java/target examples/spring/target examples/node/{node_modules,dist,*/generated} tests/examples/schema_tools/node_modules
 	rm -rf tests/rocketmq/java/target tests/rocketmq/remoting/*/target tests/rocketmq/node/node_modules benchmarks/rocketmq/*/target
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +
 
