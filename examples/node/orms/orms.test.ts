@@ -1,5 +1,6 @@
 // What the conformance suite cannot reach. tests/examples/test_other_languages.py starts the servers.
 import assert from "node:assert/strict";
+import { AsyncResource } from "node:async_hooks";
 import { EventEmitter, once } from "node:events";
 import { after, type TestContext, test } from "node:test";
 import { PrismaPg } from "@prisma/adapter-pg";
@@ -9,7 +10,7 @@ import { bigint, pgTable, text } from "drizzle-orm/pg-core";
 import pg from "pg";
 import { addToBalance } from "../src/accounts.js";
 import { Unavailable } from "../src/tallymq/errors.js";
-import { BrokerConnection, createPool, type Database, postgres, Tally } from "../src/tallymq/index.js";
+import { BrokerConnection, createPool, type Database, type Publish, postgres, Tally } from "../src/tallymq/index.js";
 import { database as withDrizzle } from "./drizzle.js";
 import { type Prisma, PrismaClient } from "./generated/client.js";
 import { database as withPrisma } from "./prisma.js";
@@ -20,19 +21,29 @@ after(() => pool.end());
 
 const OWN_TRANSACTION = /TallyMQ begins and ends this transaction/;
 const SECOND_CONNECTION = /a second connection/;
+const TOO_LATE = /an await is missing/;
 
 type Add<Db> = (db: Db, id: string, amount: number) => Promise<unknown>;
-type Mistake<Db> = [make: (db: Db) => Promise<unknown>, error: RegExp];
+type Mistake<Db> = [make: (db: Db, publish: Publish) => unknown, error: RegExp];
 
 /** Sends a transfer for each mistake. The first attempt must fail, and only the second may credit it. */
-async function expectRefusals<Db>(t: TestContext, database: Database<Db>, add: Add<Db>, mistakes: Mistake<Db>[]) {
+async function expectRefusals<Db>(t: TestContext, database: Database<Db>, add: Add<Db>, own: Mistake<Db>[]) {
+  const withoutAwait = (db: Db, next: () => unknown) =>
+    void add(db, "lilei", 5)
+      .then(next)
+      .catch(() => {});
+  const mistakes: Mistake<Db>[] = [
+    ...own,
+    [(db) => withoutAwait(db, () => add(db, "lilei", -5000)), TOO_LATE],
+    [(db, publish) => withoutAwait(db, () => publish("credits", -1)), TOO_LATE],
+  ];
   const log = t.mock.method(console, "error", () => {});
   const events = new EventEmitter();
   const tally = new Tally({ group: "orms", database, checkAfterMs: 60_000 });
   t.after(() => tally.close());
-  tally.consume("credits", async ({ attempt, body }, db) => {
+  tally.consume("credits", async ({ attempt, body }, db, publish) => {
     await add(db, "hanmeimei", 1);
-    if (attempt === 1) await mistakes[Number(body)]?.[0](db);
+    if (attempt === 1) await mistakes[Number(body)]?.[0](db, publish);
     else events.emit("retried");
   });
   for (const [index, [, error]] of mistakes.entries()) {
@@ -83,17 +94,54 @@ test("pg", (t) => {
     [(db) => db.query("SELECT '--'; /* done */ end"), OWN_TRANSACTION],
     [(db) => db.query("/* a /* b */ c */ COMMIT"), /only TallyMQ may commit/],
     [(db) => Promise.all([keepAdding(db), Promise.reject(new Error("no rates"))]), /no rates/],
+    [(db) => db.query("SELECT 1", () => assert.throws(() => db.query("SELECT 1 / 0"))), TOO_LATE],
   ]);
 });
 
-test("savepoints and literals are allowed, and a late publish is not", async (t) => {
+test("savepoints and literals are allowed, and a late publish or statement is not", async (t) => {
   const tally = new Tally({ group: "orms", database: postgres(pool) });
   t.after(() => tally.close());
   const late = await tally.transaction(async (db, publish) => {
     await db.query("SAVEPOINT a; SELECT '; COMMIT'; DO $$ BEGIN NULL; END $$; ROLLBACK TO a -- ; END");
-    return publish;
+    db.release();
+    return { db, publish };
   });
-  assert.throws(() => late("credits", 0), /its transaction has ended/);
+  assert.throws(() => late.publish("credits", 0), TOO_LATE);
+  await tally.transaction(async () => assert.throws(() => late.db.query("SELECT 1"), TOO_LATE));
+});
+
+test("work that outlives its transaction may take the same connection from the pool", async () => {
+  const tiny = createPool({ ...config, max: 1, allowExitOnIdle: true });
+  const tally = new Tally({ group: "orms", database: postgres(tiny) });
+  const later = await tally.transaction(async () => AsyncResource.bind(() => drizzle(tiny).transaction(async () => 1)));
+  await tally.close();
+  assert.equal(await later(), 1);
+});
+
+test("a sender whose rows are in its caller's transaction is refused", async (t) => {
+  const tally = new Tally({ group: "orms", database: postgres(pool) });
+  t.after(() => tally.close());
+  const outer = drizzle(pool).transaction(async (tx) => {
+    await tx.execute("UPDATE account SET balance = balance - 1");
+    await tally.transaction(async (_db, publish) => publish("credits", 0));
+  });
+  await assert.rejects(outer, /without a statement/);
+});
+
+test("close waits for a running transaction, and bytes are sent as they are", async (t) => {
+  const tally = new Tally({ group: "orms", database: postgres(pool) });
+  const call = t.mock.method(tally.context.broker, "call");
+  const body = Buffer.from([0, 255]);
+  void tally.transaction(async (db, publish) => {
+    await db.query("SELECT 1");
+    publish("credits", body);
+  });
+  await tally.close();
+  assert.equal(call.mock.calls.at(-1)?.arguments[0], "Commit");
+  const broker = new BrokerConnection();
+  t.after(() => broker.client.close());
+  const { messages } = await broker.call("Receive", { topic: "credits", consumerGroup: "orms", waitMs: 9000 });
+  assert.deepEqual(messages[0]?.body, body);
 });
 
 test("an ordinary pool is refused", async (t) => {
@@ -124,7 +172,7 @@ test("a prepare whose reply is lost is rolled back without a check", async (t) =
     once(replies, "Prepare", { signal }),
     once(replies, "Rollback", { signal }),
     assert.rejects(
-      tally.transaction(async (_db, publish) => publish("credits", 0)),
+      tally.transaction((db, publish) => db.query("SELECT 1").then(() => publish("credits", 0))),
       Unavailable,
     ),
   ]);

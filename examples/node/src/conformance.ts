@@ -87,7 +87,8 @@ function handle({ body, attempt }: { body: Buffer; attempt: number }, sql: Sql, 
 
 async function send(tally: Tally<Sql>, id: string) {
   try {
-    await tally.transaction((sql, publish) => {
+    await tally.transaction(async (sql, publish) => {
+      await sql("SELECT 1"); // A scenario may only publish, which this client takes for a mistake.
       emit("ready", { id });
       return runSteps(id, sql, publish);
     });

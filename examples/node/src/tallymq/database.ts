@@ -1,7 +1,7 @@
 // Database transactions, with pg or with an ORM.
 import pg from "pg";
 import { ConnectionLost, OutcomeUnknown } from "./errors.js";
-import { Scope, scopes } from "./pool.js";
+import { lend, Scope, scopes } from "./pool.js";
 
 /** Runs a statement in a transaction, and returns its rows. */
 export type Sql = <Row>(text: string, ...values: unknown[]) => Promise<Row[]>;
@@ -16,14 +16,19 @@ const CERTAIN_FAILURE = /^(23|40(?!003))/; // Only these SQLSTATEs prove that CO
 export function postgres(pool: pg.Pool): Database<pg.PoolClient> {
   return async (work) => {
     const client = await pool.connect();
+    const sql: Sql = async (text, ...values) => (await client.query(text, values)).rows;
+    let hasEnded = false;
+    const db = lend(client, () => hasEnded);
     try {
       await client.query("BEGIN ISOLATION LEVEL READ COMMITTED");
-      const result = await work(client, async (text, ...values) => (await client.query(text, values)).rows);
+      const result = await work(db, sql).finally(() => {
+        hasEnded = true;
+      });
       await client.query("COMMIT");
       client.release();
       return result;
     } catch (error) {
-      client.release(true); // Closing it also stops the statements that a failed Promise.all has left running.
+      client.release(true); // Closing the connection rolls back, and cannot hang.
       throw error;
     }
   };
@@ -53,16 +58,17 @@ export async function transact<Db, T>(database: Database<Db>, work: (db: Db, sql
 /** Runs the application's code, and throws unless it has stayed in the transaction and left it intact. */
 export async function confine<T>(sql: Sql, code: (scope: Scope) => Promise<T>): Promise<T> {
   const scope = new Scope();
-  try {
-    const result = await scopes.run(scope, async () => {
+  const result = await scopes.run(scope, async () => {
+    try {
       await sql(FORBID_COMMIT);
-      if (!scope.usesPool) scope.refuse("the database must use the pool from createPool");
+      if (scope.statementCount === 0) scope.refuse("the database must use the pool from createPool");
+      scope.statementCount = 0;
       return await code(scope);
-    });
-    await sql(ALLOW_COMMIT);
-    if (scope.refusal) throw scope.refusal;
-    return result;
-  } finally {
-    scope.isOpen = false;
-  }
+    } finally {
+      scope.isOpen = false;
+    }
+  });
+  await sql(ALLOW_COMMIT); // It waits behind any statement that was not awaited, whose successor is refused meanwhile.
+  if (scope.refusal) throw scope.refusal;
+  return result;
 }

@@ -21,6 +21,7 @@ export class Tally<Db> {
   readonly context: Context<Db>;
   private readonly stop = new AbortController();
   private readonly loops: Promise<void>[];
+  private readonly transactions = new Set<Promise<unknown>>();
 
   constructor({ broker = new BrokerConnection(), ...settings }: Settings<Db>) {
     const { signal } = this.stop;
@@ -36,7 +37,9 @@ export class Tally<Db> {
 
   /** Commits the rows and the messages of work together. After any error but OutcomeUnknown, neither has committed. */
   transaction<T>(work: (db: Db, publish: Publish) => Promise<T>): Promise<T> {
-    return transaction(this.context, work);
+    const running = transaction(this.context, work);
+    this.transactions.add(running);
+    return running.finally(() => this.transactions.delete(running));
   }
 
   /** Starts workers that apply each message of the topic once. A handler that throws is rolled back and retried. */
@@ -46,10 +49,11 @@ export class Tally<Db> {
     }
   }
 
-  /** Stops receiving, and waits for the running handlers. Await your own transactions first, and end the pool last. */
+  /** Stops receiving, and waits for the running handlers and transactions. End the pool afterwards. */
   async close(): Promise<void> {
     this.stop.abort();
     await Promise.all(this.loops);
+    await Promise.allSettled(this.transactions);
     this.context.broker.client.close();
   }
 }

@@ -6,10 +6,12 @@ const COMMENTS_AND_QUOTES = /--.*|\/\*[\s\S]*?\*\/|'[^']*'|"[^"]*"|(\$\w*\$)[\s\
 const ROLLBACK_TO_SAVEPOINT = /^\s*ROLLBACK\s+(\w+\s+)?TO\b/i;
 const BEGIN_OR_END = /^\s*(BEGIN|START|COMMIT|END|ROLLBACK|ABORT)\b/i;
 
+export const TOO_LATE = "db or publish was used after its callback had ended: an await is missing";
+
 /** One run of the application's code in a transaction. */
 export class Scope {
   isOpen = true;
-  usesPool = false;
+  statementCount = 0;
   hasPublished = false;
   /** It fails the transaction, even if the application catches it. */
   refusal?: Error;
@@ -20,7 +22,8 @@ export class Scope {
   }
 
   check(sql: string): void {
-    this.usesPool = true;
+    if (!this.isOpen) this.refuse(TOO_LATE);
+    this.statementCount++;
     for (const statement of sql.replace(COMMENTS_AND_QUOTES, " ").split(";")) {
       if (ROLLBACK_TO_SAVEPOINT.test(statement)) {
         if (this.hasPublished) this.refuse("a rollback to a savepoint cannot undo a publish: publish last");
@@ -31,14 +34,17 @@ export class Scope {
   }
 }
 
-export const scopes = new AsyncLocalStorage<Scope>();
+export const scopes = new AsyncLocalStorage<Scope | undefined>();
+const owners = new WeakMap<pg.ClientBase, Scope>(); // From a scope's first statement until the connection's release.
 
 // The overrides return `never` because no other type fits all of pg's overloads.
 class Client extends pg.Client {
   override query(...args: unknown[]): never {
     const query = args[0] as string | { text?: string };
     const scope = scopes.getStore();
-    if (scope?.isOpen) scope.check(typeof query === "string" ? query : (query.text ?? ""));
+    if (scope?.isOpen && !owners.has(this)) owners.set(this, scope);
+    if (scope?.isOpen || scope === owners.get(this))
+      scope?.check(typeof query === "string" ? query : (query.text ?? ""));
     return Reflect.apply(super.query, this, args) as never;
   }
 }
@@ -51,9 +57,25 @@ class Pool extends pg.Pool {
   }
 }
 
-/** Returns the pool for the whole application. Outside TallyMQ's transactions it is an ordinary pool. */
+/** Returns the application's view of a connection. It expires, because the connection goes on to other transactions. */
+export function lend(client: pg.PoolClient, hasExpired: () => boolean): pg.PoolClient {
+  const overrides = {
+    query(...args: unknown[]) {
+      if (hasExpired()) throw new Error(TOO_LATE);
+      // pg's callbacks and event listeners run outside the scope.
+      return scopes.run(owners.get(client), () => Reflect.apply(client.query, client, args));
+    },
+    release() {},
+  };
+  return new Proxy(client, {
+    get: (_, name) => Reflect.get(Object.hasOwn(overrides, name) ? overrides : client, name),
+  });
+}
+
+/** Returns the pool for the whole application. Outside TallyMQ's transactions it is an ordinary pool with timeouts. */
 export function createPool(config: pg.PoolConfig): pg.Pool {
   const pool = new Pool({ connectionTimeoutMillis: 10_000, query_timeout: 30_000, ...config, Client });
+  pool.on("release", (_error, client) => owners.delete(client));
   // Without listeners, a lost connection would end the process. Its queries fail by themselves.
   return pool.on("error", () => {}).on("connect", (client) => client.on("error", () => {}));
 }

@@ -5,26 +5,33 @@ import type { Context } from "./context.js";
 import { confine, type Sql, transact } from "./database.js";
 import { OutcomeUnknown, report, Unavailable } from "./errors.js";
 import { identify } from "./identity.js";
-import type { Scope } from "./pool.js";
+import { type Scope, TOO_LATE } from "./pool.js";
 
 const INSERT_MARKER = `INSERT INTO tallymq_txn (txn_id, state, created_ms)
   VALUES ($1, 1, EXTRACT(EPOCH FROM clock_timestamp()) * 1000)`;
 const DELETE_MARKER = `DELETE FROM tallymq_txn WHERE txn_id = $1 AND state = 1`;
 
 type Prepared = { transactionId: string; id: string };
-/** Adds a message to the transaction. The body is sent as JSON. */
+/** Adds a message to the transaction. Bytes are sent as they are, and any other body as JSON. */
 export type Publish = (topic: string, body: unknown, options?: Omit<Message, "topic" | "body" | "derivedFrom">) => void;
 
 /** Runs work, and then prepares its messages. The rows are locked by then, so a key's messages keep commit order. */
 export async function transaction<Db, T>(
   context: Context<Db>,
   work: (db: Db, publish: Publish, sql: Sql) => Promise<T>,
-  cause = "",
+  cause?: string,
 ): Promise<T> {
   const messages: Message[] = [];
   let prepared: Prepared | undefined;
   const result = await transact(context.database, async (db, sql) => {
-    const result = await confine(sql, (scope) => work(db, publisher(scope, messages, cause), sql));
+    const result = await confine(sql, async (scope) => {
+      const result = await work(db, publisher(scope, messages, cause), sql);
+      // Such a sender's rows are in its caller's transaction, in another pool, or in an ORM's query that never ran.
+      if (cause === undefined && scope.hasPublished && scope.statementCount === 0) {
+        scope.refuse("the transaction published without a statement: change the rows through the given db, with await");
+      }
+      return result;
+    });
     if (messages.length > 0) {
       prepared = await prepare(context, messages, await identify(sql));
       await sql(INSERT_MARKER, prepared.id); // Fails if a check has fenced this transaction.
@@ -39,17 +46,18 @@ export async function transaction<Db, T>(
 }
 
 /** A handler's messages get ids that are derived from its cause, so that the next inbox skips a second run's copies. */
-function publisher(scope: Scope, messages: Message[], cause: string): Publish {
+function publisher(scope: Scope, messages: Message[], cause = ""): Publish {
   return (topic, body, { tag = "", ...options } = {}) => {
-    if (!scope.isOpen) throw new Error("the message was not sent, because its transaction has ended");
+    if (!scope.isOpen) scope.refuse(TOO_LATE);
     scope.hasPublished = true;
     const number = 1 + messages.filter((other) => other.topic === topic && other.tag === tag).length;
+    const isBytes = body instanceof Uint8Array;
     messages.push({
       ...options,
       topic,
       tag,
-      headers: { "content-type": "application/json", ...options.headers },
-      body: Buffer.from(JSON.stringify(body)),
+      headers: { ...(!isBytes && { "content-type": "application/json" }), ...options.headers },
+      body: isBytes ? Buffer.from(body) : Buffer.from(JSON.stringify(body)),
       derivedFrom: cause && `${cause}:${number}`,
     });
   };
