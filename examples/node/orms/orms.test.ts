@@ -9,7 +9,7 @@ import { drizzle, type NodePgDatabase } from "drizzle-orm/node-postgres";
 import { bigint, pgTable, text } from "drizzle-orm/pg-core";
 import pg from "pg";
 import { addToBalance } from "../src/accounts.js";
-import { Unavailable } from "../src/tallymq/errors.js";
+import { describe, Unavailable } from "../src/tallymq/errors.js";
 import { BrokerConnection, createPool, type Database, type Publish, postgres, Tally } from "../src/tallymq/index.js";
 import { database as withDrizzle } from "./drizzle.js";
 import { type Prisma, PrismaClient } from "./generated/client.js";
@@ -86,6 +86,21 @@ test("Prisma", (t) => {
   ]);
 });
 
+test("Prisma's transactions are told apart when they query in the same tick", async (t) => {
+  const tally = new Tally({ group: "orms", database: withPrisma(pool) });
+  t.after(() => tally.close());
+  const events = new EventEmitter();
+  const bothBegan = once(events, "2");
+  let count = 0;
+  const run = () =>
+    tally.transaction(async (db) => {
+      events.emit(`${++count}`);
+      await bothBegan;
+      await db.$executeRaw`BEGIN`.catch(() => {});
+    });
+  await Promise.all([assert.rejects(run, OWN_TRANSACTION), assert.rejects(run, OWN_TRANSACTION)]);
+});
+
 test("pg", (t) => {
   const keepAdding = async (db: pg.PoolClient) => {
     for (let count = 0; count < 10; count++) await addToBalance(db, "lilei", 5);
@@ -123,6 +138,10 @@ test("a sender whose rows are in its caller's transaction is refused", async (t)
   t.after(() => tally.close());
   const outer = drizzle(pool).transaction(async (tx) => {
     await tx.execute("UPDATE account SET balance = balance - 1");
+    await assert.rejects(
+      tally.transaction(() => tx.execute("SELECT 1")),
+      (error) => SECOND_CONNECTION.test(describe(error)),
+    );
     await tally.transaction(async (_db, publish) => publish("credits", 0));
   });
   await assert.rejects(outer, /without a statement/);

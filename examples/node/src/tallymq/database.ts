@@ -61,8 +61,7 @@ export async function confine<T>(sql: Sql, code: (scope: Scope) => Promise<T>): 
   const result = await scopes.run(scope, async () => {
     try {
       await sql(FORBID_COMMIT);
-      if (scope.statementCount === 0) scope.refuse("the database must use the pool from createPool");
-      scope.statementCount = 0;
+      if (!scope.hasConnection) scope.refuse("the database must use the pool from createPool");
       return await code(scope);
     } finally {
       scope.isOpen = false;

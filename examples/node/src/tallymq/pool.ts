@@ -6,12 +6,14 @@ const COMMENTS_AND_QUOTES = /--.*|\/\*[\s\S]*?\*\/|'[^']*'|"[^"]*"|(\$\w*\$)[\s\
 const ROLLBACK_TO_SAVEPOINT = /^\s*ROLLBACK\s+(\w+\s+)?TO\b/i;
 const BEGIN_OR_END = /^\s*(BEGIN|START|COMMIT|END|ROLLBACK|ABORT)\b/i;
 
+const SECOND_CONNECTION = "a second connection would commit outside this transaction: use the given db";
 export const TOO_LATE = "db or publish was used after its callback had ended: an await is missing";
 
 /** One run of the application's code in a transaction. */
 export class Scope {
   isOpen = true;
-  statementCount = 0;
+  hasConnection = false;
+  hasQueried = false;
   hasPublished = false;
   /** It fails the transaction, even if the application catches it. */
   refusal?: Error;
@@ -23,7 +25,7 @@ export class Scope {
 
   check(sql: string): void {
     if (!this.isOpen) this.refuse(TOO_LATE);
-    this.statementCount++;
+    this.hasQueried = true;
     for (const statement of sql.replace(COMMENTS_AND_QUOTES, " ").split(";")) {
       if (ROLLBACK_TO_SAVEPOINT.test(statement)) {
         if (this.hasPublished) this.refuse("a rollback to a savepoint cannot undo a publish: publish last");
@@ -42,9 +44,15 @@ class Client extends pg.Client {
   override query(...args: unknown[]): never {
     const query = args[0] as string | { text?: string };
     const scope = scopes.getStore();
-    if (scope?.isOpen && !owners.has(this)) owners.set(this, scope);
-    if (scope?.isOpen || scope === owners.get(this))
-      scope?.check(typeof query === "string" ? query : (query.text ?? ""));
+    const owner = owners.get(this);
+    if (owner) {
+      // The connection decides, because Prisma sends all queries of one tick from the first query's scope.
+      if (owner.isOpen || owner === scope) owner.check(typeof query === "string" ? query : (query.text ?? ""));
+    } else if (scope?.isOpen) {
+      if (scope.hasConnection) scope.refuse(SECOND_CONNECTION);
+      scope.hasConnection = true;
+      owners.set(this, scope);
+    }
     return Reflect.apply(super.query, this, args) as never;
   }
 }
@@ -52,7 +60,7 @@ class Client extends pg.Client {
 class Pool extends pg.Pool {
   override connect(...args: unknown[]): never {
     const scope = scopes.getStore();
-    if (scope?.isOpen) scope.refuse("a second connection would commit outside this transaction: use the given db");
+    if (scope?.isOpen) scope.refuse(SECOND_CONNECTION);
     return Reflect.apply(super.connect, this, args) as never;
   }
 }

@@ -27,7 +27,7 @@ export async function transaction<Db, T>(
     const result = await confine(sql, async (scope) => {
       const result = await work(db, publisher(scope, messages, cause), sql);
       // Such a sender's rows are in its caller's transaction, in another pool, or in an ORM's query that never ran.
-      if (cause === undefined && scope.hasPublished && scope.statementCount === 0) {
+      if (cause === undefined && scope.hasPublished && !scope.hasQueried) {
         scope.refuse("the transaction published without a statement: change the rows through the given db, with await");
       }
       return result;
