@@ -12,8 +12,8 @@ from typing import Any, TypeVar, cast
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
-from tallymq._db import errors, undone
-from tallymq._db.guard import Hooks
+from tallymq._db import errors
+from tallymq._db.guard import Hooks, undone
 from tallymq._db.steps import Rows, Statement
 from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
@@ -165,6 +165,11 @@ def adapter_of(connection: object) -> Adapter:
         hint="Give a connection or a session of sqlite3, aiosqlite, psycopg, psycopg2, asyncpg, PyMySQL, mysqlclient, "
         "aiomysql, SQLAlchemy or Django.",
     )
+
+
+def driver_adapter_of(connection: object) -> Adapter | None:
+    """Return the adapter for the driver's connection beneath an ORM, or None if the client has none."""
+    return None if DRIVERS.isdisjoint(packages_of(connection)) else adapter_of(connection)
 
 
 @functools.cache

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tallymq._db.intercept import Overrides, route
+from tallymq._db.guard.intercept import Overrides, route
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {

@@ -24,7 +24,7 @@ from typing import Any
 
 from tallymq._base.records import HEADER_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX, Outgoing
 from tallymq._db.adapter import unscoped
-from tallymq._db.intercept import unwrapped
+from tallymq._db.guard.intercept import unwrapped
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, REPAIR_HELD, derived_value
 from tallymq.types import NO_REPEAT, Reject, Repeat

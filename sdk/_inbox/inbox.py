@@ -20,10 +20,10 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard
+from tallymq._db.guard.undone import Undone, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
-from tallymq._db.undone import Undone, forbid_commit
 from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.copies import rows_of, warn_if_different

@@ -14,8 +14,8 @@ from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard, guard_of
-from tallymq._db.intercept import unwrapped
-from tallymq._db.swallowed import FailedPublish
+from tallymq._db.guard.intercept import unwrapped
+from tallymq._db.guard.swallowed import FailedPublish
 from tallymq._runtime import sending
 from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime

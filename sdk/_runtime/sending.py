@@ -29,9 +29,9 @@ from tallymq._base.clock import monotonic
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._base.settings import Settings
-from tallymq._db import lineage, status, steps, undone
+from tallymq._db import lineage, status, steps
 from tallymq._db.adapter import Adapter, begin_block, drive, execute
-from tallymq._db.guard import Guard, guard_of
+from tallymq._db.guard import Guard, guard_of, undone
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred

@@ -14,8 +14,8 @@ from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import autocommit_of
 from tallymq._db.guard import Guard, Hooks
+from tallymq._db.guard.undone import CAUSE_BEGIN
 from tallymq._db.steps import Rows, Statement, with_style
-from tallymq._db.undone import CAUSE_BEGIN
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import after_rollback, is_undone, listen, on_rollback_of_open_savepoint
 from tallymq._sqlalchemy.guard import Guarded

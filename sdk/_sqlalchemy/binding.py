@@ -21,9 +21,9 @@ from tallymq._base import tracing
 from tallymq._base.call_sites import CallSite
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
+from tallymq._db.guard.savepoints import Savepoints, Stop
+from tallymq._db.guard.swallowed import FailedPublish, drop_failures
 from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
-from tallymq._db.savepoints import Savepoints, Stop
-from tallymq._db.swallowed import FailedPublish, drop_failures
 from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
 from tallymq._runtime.sending import UnitOfWork

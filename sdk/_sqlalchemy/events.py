@@ -18,10 +18,10 @@ from sqlalchemy.engine import Connection, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction
 
 from tallymq._db import errors, patches
-from tallymq._db.control import Kind, Part, ending_in, parts_of
 from tallymq._db.guard import Checked, Guard, Run
-from tallymq._db.savepoints import Savepoints, Stop
-from tallymq._db.undone import early_end, has_undone
+from tallymq._db.guard.control import Kind, Part, ending_in, parts_of
+from tallymq._db.guard.savepoints import Savepoints, Stop
+from tallymq._db.guard.undone import early_end, has_undone
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 

@@ -18,12 +18,12 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db import patches
-from tallymq._db.adapter import Adapter
-from tallymq._db.beneath import watch_beneath
-from tallymq._db.checkpoints import Checkpoints
+from tallymq._db.adapter import Adapter, driver_adapter_of
 from tallymq._db.guard import Guard, Hooks, Run
-from tallymq._db.intercept import Overrides, intercept
-from tallymq._db.savepoints import Stop
+from tallymq._db.guard.beneath import watch_beneath
+from tallymq._db.guard.checkpoints import Checkpoints
+from tallymq._db.guard.intercept import Overrides, intercept
+from tallymq._db.guard.savepoints import Stop
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, release_quietly, report_to
 from tallymq._sqlalchemy.listeners import CommitListeners, of_application
@@ -98,7 +98,8 @@ class Guarded:
         ]
         if guard.only_watches:
             return
-        beneath = [watch_beneath(guard, connection.connection.driver_connection)]
+        driver = connection.connection.driver_connection
+        beneath = [watch_beneath(guard, driver_adapter_of(driver), driver)]
 
         def roll_back(plain: Callable[[], object]) -> None:
             # A rollback of the pool's connection, as after a failed flush. The connection then returns to its pool, and

@@ -13,11 +13,11 @@ from django.db.utils import IntegrityError
 
 from tallymq._base.flows import Flow
 from tallymq._db import errors
-from tallymq._db.adapter import Adapter
-from tallymq._db.beneath import watch_beneath
-from tallymq._db.checkpoints import Checkpoints
+from tallymq._db.adapter import Adapter, driver_adapter_of
 from tallymq._db.guard import Guard, Hooks
-from tallymq._db.intercept import intercept, unwrapped
+from tallymq._db.guard.beneath import watch_beneath
+from tallymq._db.guard.checkpoints import Checkpoints
+from tallymq._db.guard.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.databases.schema import known_dialect
 from tallymq.django.savepoints import Watcher
@@ -74,7 +74,7 @@ class DjangoAdapter(Adapter):
         overrides = {name: each for name, each in guard.overrides().items() if name in {"commit", "rollback"}}
         if overrides:
             beneath = stops.enter_context(ExitStack())
-            beneath.callback(watch_beneath(guard, connection.connection))
+            beneath.callback(watch_beneath(guard, driver_adapter_of(connection.connection), connection.connection))
 
             def close(plain: Callable[[], None]) -> None:
                 # The driver's connection may return to a pool.

@@ -7,10 +7,10 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from tallymq._db.control import Kind, ending_in, parts_of
 from tallymq._db.guard import guard_of
-from tallymq._db.savepoints import Savepoints
-from tallymq._db.undone import early_end
+from tallymq._db.guard.control import Kind, ending_in, parts_of
+from tallymq._db.guard.savepoints import Savepoints
+from tallymq._db.guard.undone import early_end
 from tallymq.databases.schema import DIALECTS
 from tallymq.django.client import is_guarded
 from tallymq.django.undone import Stored

@@ -28,8 +28,8 @@ from tallymq._base.records import Outgoing, outgoing
 from tallymq._db import status, steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import guard_of
-from tallymq._db.swallowed import FailedPublish
-from tallymq._db.undone import early_end, ended_unseen, undone
+from tallymq._db.guard.swallowed import FailedPublish
+from tallymq._db.guard.undone import early_end, ended_unseen, undone
 from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending

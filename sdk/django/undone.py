@@ -11,7 +11,7 @@ from typing import Any
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import DatabaseErrorWrapper
 
-from tallymq._db.undone import has_undone
+from tallymq._db.guard.undone import has_undone
 
 
 class Stored:

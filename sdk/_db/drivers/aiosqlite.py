@@ -13,7 +13,7 @@ from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import SqliteAdapter, is_open, run_script
 from tallymq._db.guard import Hooks, Observer, checking
-from tallymq._db.intercept import intercept
+from tallymq._db.guard.intercept import intercept
 from tallymq._db.patches import aiosqlite_call as on_thread
 from tallymq._db.steps import Rows, Statement
 

@@ -10,9 +10,9 @@ import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import UNKNOWN_WRITE, Kind, parts_of
 from tallymq._db.guard import Hooks, Observer, checking, noting
-from tallymq._db.intercept import intercept
+from tallymq._db.guard.control import UNKNOWN_WRITE, Kind, parts_of
+from tallymq._db.guard.intercept import intercept
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("asyncpg")

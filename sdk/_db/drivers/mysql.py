@@ -8,11 +8,11 @@ from typing import Any
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import Kind, parts_of
 from tallymq._db.guard import Hooks, Observer
-from tallymq._db.intercept import intercept
+from tallymq._db.guard.control import Kind, parts_of
+from tallymq._db.guard.intercept import intercept
+from tallymq._db.guard.undone import MYSQL_GIVES_UP
 from tallymq._db.steps import Rows, Statement, with_style
-from tallymq._db.undone import MYSQL_GIVES_UP
 
 
 def hook(connection: Any, guard: Observer, base: type, close: str = "close") -> Hooks:

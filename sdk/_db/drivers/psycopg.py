@@ -14,9 +14,9 @@ from psycopg.pq import TransactionStatus
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import UNKNOWN_CALL
 from tallymq._db.guard import Guard, Hooks, Observer
-from tallymq._db.intercept import intercept, route, unwrapped
+from tallymq._db.guard.control import UNKNOWN_CALL
+from tallymq._db.guard.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("psycopg")

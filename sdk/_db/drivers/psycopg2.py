@@ -13,11 +13,11 @@ from psycopg2.sql import Composable
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import UNKNOWN_CALL, UNKNOWN_WRITE
 from tallymq._db.guard import Hooks, Observer, noting
-from tallymq._db.intercept import intercept, route, unwrapped
+from tallymq._db.guard.control import UNKNOWN_CALL, UNKNOWN_WRITE
+from tallymq._db.guard.intercept import intercept, route, unwrapped
+from tallymq._db.guard.undone import CAUSE_BEGIN
 from tallymq._db.steps import Rows, Statement, with_style
-from tallymq._db.undone import CAUSE_BEGIN
 from tallymq.exceptions import ConfigurationError
 
 patches.require("psycopg2")

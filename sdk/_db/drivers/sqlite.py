@@ -8,9 +8,9 @@ from typing import Any
 
 from tallymq._base.flows import Flow
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import Kind, parts_of
 from tallymq._db.guard import Hooks, Observer, checking, noting
-from tallymq._db.intercept import intercept, route, unwrapped
+from tallymq._db.guard.control import Kind, parts_of
+from tallymq._db.guard.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement
 
 _QUERIES = ("execute", "executemany")

@@ -8,8 +8,8 @@ from unittest import mock
 
 import pytest
 
-from tallymq._db import cpython
-from tallymq._db.intercept import intercept, route
+from tallymq._db.guard import cpython
+from tallymq._db.guard.intercept import intercept, route
 from tests.compatibility.releases import run_python
 
 PROGRAM = """

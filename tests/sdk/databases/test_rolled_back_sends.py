@@ -18,7 +18,7 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, Tally
-from tallymq._db.undone import has_undone
+from tallymq._db.guard.undone import has_undone
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, Bank, Kit

@@ -9,8 +9,8 @@ import sqlalchemy
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
-from tallymq._db.control import CACHED_CHARACTERS_MAX, parts_of
-from tallymq._db.savepoints import Savepoints
+from tallymq._db.guard.control import CACHED_CHARACTERS_MAX, parts_of
+from tallymq._db.guard.savepoints import Savepoints
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, DUPLICATE, done, entered
 from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Any
 
 from tallymq._base.flows import Flow
-from tallymq._db.control import LEADING_BLANKS, Part
 from tallymq._db.errors import first_line
-from tallymq._db.local_settings import LocalSettings
+from tallymq._db.guard.control import LEADING_BLANKS, Part
+from tallymq._db.guard.local_settings import LocalSettings
 from tallymq._db.steps import Statement, number, text
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL

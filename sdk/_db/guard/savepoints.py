@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Self
 
-from tallymq._db.control import Kind, Part
+from tallymq._db.guard.control import Kind, Part
 
 Stop = Callable[[], object]
 """Removes a hook."""

@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping
 from types import FunctionType, MethodDescriptorType
 from typing import Any
 
-from tallymq._db import cpython
-from tallymq._db.savepoints import Stop
+from tallymq._db.guard import cpython
+from tallymq._db.guard.savepoints import Stop
 
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from tallymq._base.flows import Flow
-from tallymq._db.control import LEADING_BLANKS, Part, code_of
-from tallymq._db.savepoints import Savepoints
+from tallymq._db.guard.control import LEADING_BLANKS, Part, code_of
+from tallymq._db.guard.savepoints import Savepoints
 from tallymq._db.steps import Statement, text
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
@@ -153,7 +153,7 @@ def _set_local(name: str, value: str | None) -> Statement:
     return Statement("SELECT set_config(?, ?, true)", [name, value])
 
 
-def _with_parameters(texts: list[str], parameters: Any) -> list[str]:  # noqa: ANN401 - a sequence or a mapping
+def _with_parameters(texts: list[str], parameters: Any) -> list[str]:
     """Write the parameters that may be a setting's name or scope into statements, which are only read, never run."""
     positions = itertools.count()
 

@@ -31,17 +31,18 @@ from typing import Any, NamedTuple, Protocol
 from tallymq._base import flows
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._base.flows import Flow
-from tallymq._db import control, errors
-from tallymq._db.checkpoints import PREFIX, Checkpoints
-from tallymq._db.commit_effects import CHECK_CONSTRAINTS, CommitEffects
-from tallymq._db.control import COMMITS, ENDINGS, Kind, Part
-from tallymq._db.history import History
-from tallymq._db.intercept import Overrides, unwrapped
-from tallymq._db.local_settings import LocalSettings
-from tallymq._db.savepoints import Savepoints, Stop
+from tallymq._db import errors
+from tallymq._db.guard import control
+from tallymq._db.guard.checkpoints import PREFIX, Checkpoints
+from tallymq._db.guard.commit_effects import CHECK_CONSTRAINTS, CommitEffects
+from tallymq._db.guard.control import COMMITS, ENDINGS, Kind, Part
+from tallymq._db.guard.history import History
+from tallymq._db.guard.intercept import Overrides, unwrapped
+from tallymq._db.guard.local_settings import LocalSettings
+from tallymq._db.guard.savepoints import Savepoints, Stop
+from tallymq._db.guard.swallowed import FailedPublish, drop_failures, last_failures
+from tallymq._db.guard.undone import cannot_imitate, early_end, ended_unseen, explain_open_transaction, undone
 from tallymq._db.steps import Statement, number
-from tallymq._db.swallowed import FailedPublish, drop_failures, last_failures
-from tallymq._db.undone import cannot_imitate, early_end, ended_unseen, explain_open_transaction, undone
 
 log = logging.getLogger("tallymq")
 

@@ -7,19 +7,18 @@ from typing import Any
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
-from tallymq._db.adapter import DRIVERS, adapter_of, packages_of
-from tallymq._db.control import WRITES, Kind, parts_of
-from tallymq._db.guard import Guard, Run, leave
-from tallymq._db.intercept import Overrides
-from tallymq._db.savepoints import Stop
-from tallymq._db.undone import undone
+from tallymq._db.guard.control import WRITES, Kind, parts_of
+from tallymq._db.guard.guard import Guard, Guardable, Run, leave
+from tallymq._db.guard.intercept import Overrides
+from tallymq._db.guard.savepoints import Stop
+from tallymq._db.guard.undone import undone
 
 
-def watch_beneath(guard: Guard, connection: object) -> Stop:
+def watch_beneath(guard: Guard, adapter: Guardable | None, connection: object) -> Stop:
     """Report to an ORM's guard what runs on the driver's connection, if the client has an adapter for that."""
-    if guard.only_watches or DRIVERS.isdisjoint(packages_of(connection)):
+    if adapter is None:
         return lambda: None
-    return _Beneath(guard, connection).stop
+    return _Beneath(guard, adapter, connection).stop
 
 
 class _Beneath:
@@ -30,8 +29,7 @@ class _Beneath:
     The ORM's own statements pass here too, after the guard has checked them. Recording them twice changes nothing.
     """
 
-    def __init__(self, guard: Guard, connection: object) -> None:
-        adapter = adapter_of(connection)
+    def __init__(self, guard: Guard, adapter: Guardable, connection: object) -> None:
         self.run: Run = flows.run_async if adapter.is_async else flows.run
         self._guard = guard
         self._was_open = self._has_ended = False

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import errors
-from tallymq._db.checkpoints import Checkpoints
-from tallymq._db.control import WRITES, Kind, Part
+from tallymq._db.guard.checkpoints import Checkpoints
+from tallymq._db.guard.control import WRITES, Kind, Part
 
 _WITHDRAWS_REPORT = (
     "%s:%d rolls back messages, but the changes from before the last commit stay. If one of the messages reports those "

@@ -106,12 +106,7 @@ def ended_unseen() -> ConfigurationError:
     return error
 
 
-def has_undone(
-    dialect: str,
-    error: BaseException,
-    is_open: Callable[[], bool],
-    connection: Any,  # noqa: ANN401 - a driver's
-) -> bool:
+def has_undone(dialect: str, error: BaseException, is_open: Callable[[], bool], connection: Any) -> bool:
     """Return whether this driver error rolled back the whole transaction.
 
     `is_open` returns whether SQLite still has a transaction open right after the error.
