@@ -98,10 +98,11 @@ class InboxClaim:
         COMMIT does not report that the transaction was rolled back earlier. Without this test, the message would be
         acknowledged without its effect.
         """
-        if guard is not None and guard.has_given_up:
-            raise RolledBack("its transaction was rolled back by its own call") from guard.history.cause
+        if guard is not None and guard.attempt.has_given_up:
+            loss = guard.history.loss
+            raise RolledBack("its transaction was rolled back by its own call") from (loss.cause if loss else None)
         try:
-            is_lost = guard is not None and guard.is_rolled_back
+            is_lost = guard is not None and guard.state.is_rolled_back
             if guard is not None and not is_lost:
                 yield from guard.settle()
                 if not guard.only_watches and adapter.is_intact(connection):

@@ -19,7 +19,7 @@ from tallymq._base.backoff import backoff_s
 from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
-from tallymq._db.guard import Guard
+from tallymq._db.guard import Guard, Policy
 from tallymq._db.guard.undone import Undone, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
@@ -127,7 +127,7 @@ class Inbox:
         self._expects_rollbacks = False
         """Whether the handler has rolled back before, and so gets a savepoint for each call."""
         self._duplicates: set[str] = set()
-        """The duplicate-key errors of the previous run for the current messages: see `Guard.duplicates`."""
+        """The duplicate-key errors of the previous run for the current messages: see `Attempt.duplicates`."""
         self._may_have_committed = False
         """Whether the handler may really have committed in its last run: see `Guard.may_have_committed`."""
         self._published: object = None
@@ -182,7 +182,7 @@ class Inbox:
                 raise SplitBatch
             # The rows were inserted together, so confirming one row confirms them all.
             yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
-            if len(calls) > 1 and (yield from guard.uses_temporary_tables()):
+            if len(calls) > 1 and (yield from guard.transaction.uses_temporary_tables()):
                 raise EndedByHandler
             if has_cursor:
                 yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
@@ -214,38 +214,36 @@ class Inbox:
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
     ) -> Flow[Guard]:
         """Make the calls under a guard. Return the guard, which has stopped."""
-        guard = Guard(
-            adapter,
-            connection,
-            [],
+        policy = Policy(
             intercepts=self._sender is None or self._sender.intercepts,
             expects_rollbacks=self._expects_rollbacks,
             is_shared=len(messages) > 1,
         )
+        guard = Guard(adapter, connection, [], policy)
         try:
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
             ):
-                listeners = guard.listeners() if len(calls) > 1 else None
+                listeners = guard.link.hooks.listeners() if len(calls) > 1 else None
                 for number, call in enumerate(calls):
                     if number:
-                        yield from guard.flush(is_last=False)
+                        yield from guard.transaction.flush(is_last=False)
                         self._between_calls()
                         adapter.expire(connection)
                     self._progress = (self._claim, number + 1)
                     self._set_cause(messages, number)
                     yield from guard.call(partial(call, connection))
                     self._cause.end_call()
-                    if guard.is_rolled_back or guard.is_broken or guard.has_given_up:
+                    if not guard.may_call_again:
                         break
-                    if listeners is not None and listeners != guard.listeners():
+                    if listeners is not None and listeners != guard.link.hooks.listeners():
                         # A listener that the handler has added to its `db` would also see the other messages' work.
                         raise EndedByHandler
                 else:
                     yield from guard.finish()
         except Exception as error:
             guard.explain(error)
-            if isinstance(error, Undone) or guard.cannot_share:
+            if isinstance(error, Undone) or guard.attempt.cannot_share:
                 self._adapt_to(guard)
             raise
         finally:
@@ -268,10 +266,11 @@ class Inbox:
             self._cause.set(repeat=Repeat(repair_ms=max(each.repeat.repair_ms for each in messages)))
 
     def _adapt_to(self, guard: Guard) -> None:
-        if guard.cannot_share:
+        if guard.attempt.cannot_share:
             raise EndedByHandler
-        if guard.needs_repeat(self._duplicates):
-            self._expects_rollbacks, self._duplicates = True, guard.duplicates
+        if guard.attempt.needs_repeat(self._duplicates):
+            self._expects_rollbacks = True
+            self._duplicates = guard.attempt.duplicates
             raise _Repeat
 
     def _renew_rows(self, time_ms: int) -> Flow[None]:

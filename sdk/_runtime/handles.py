@@ -107,8 +107,17 @@ class BaseTransaction(Forkable):
         self._open = False
         self._transactions.remove(self._work)
         assert self._work.guard is not None
-        self._work.guard.stop()
+        try:
+            self._work.guard.stop()
+        except BaseException as interruption:  # noqa: BLE001 - the flow raises it
+            # The interruption may have come before the first line of stop().
+            self._work.guard.stop()
+            return self._abort(interruption)
         return end(self._work, error)
+
+    def _abort(self, error: BaseException) -> Flow[None]:
+        yield from end(self._work, error)
+        raise error
 
     def _enter(self) -> None:
         self._check_process()

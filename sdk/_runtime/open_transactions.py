@@ -97,7 +97,7 @@ class OpenTransactions:
             yield
         except Exception as error:
             if guard := guard_of(connection):
-                guard.messages.append(FailedPublish(error))
+                guard.messages.add_failure(error)
             elif binding := self.binding_of(connection):
                 binding.add_failure(connection, FailedPublish(error))
             raise
@@ -125,7 +125,9 @@ class HandlerSender:
     def collect(self, adapter: Adapter, connection: object, guard: Guard) -> Iterator[UnitOfWork]:
         """Collect the messages that are published on a handler's connection during the `with` block."""
         work = self._transactions.new(adapter, connection)
-        work.is_of_handler, work.guard, work.outgoing = True, guard, guard.messages
+        work.is_of_handler = True
+        work.guard = guard
+        work.outgoing = guard.messages.queue
         self._transactions.add(work)
         try:
             yield work

@@ -31,7 +31,7 @@ from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._base.settings import Settings
 from tallymq._db import lineage, status, steps
 from tallymq._db.adapter import Adapter, begin_block, drive, execute
-from tallymq._db.guard import Guard, guard_of, undone
+from tallymq._db.guard import Guard, Policy, guard_of, undone
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
@@ -123,7 +123,7 @@ def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
     yield OPEN
     yield from begin_block(work.adapter, work.connection)
     try:
-        work.guard = Guard(work.adapter, work.connection, work.outgoing, intercepts=intercepts, has_queried=False)
+        work.guard = Guard(work.adapter, work.connection, work.outgoing, Policy(intercepts), has_queried=False)
     except BaseException:
         yield from _roll_back(work)
         raise
@@ -132,7 +132,7 @@ def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
 def end(work: UnitOfWork, error: BaseException | None) -> Flow[None]:
     """End a block, whose guard has stopped: commit, or roll back after an error."""
     assert work.guard is not None
-    has_called_procedure = work.guard.may_have_committed and not work.guard.only_watches
+    has_called_procedure = work.guard.state.has_called_procedure and not work.guard.only_watches
     if error is not None:
         work.guard.explain(error)
         try:
@@ -183,14 +183,14 @@ class Savepoint:
                 yield self._send("ROLLBACK TO SAVEPOINT")
             yield self._send("RELEASE SAVEPOINT")
         except BaseException as error:
-            self._guard.is_broken = True
+            self._guard.state.doom()
             # The caller must see the error that caused the rollback, such as a deadlock that ended the transaction.
             if not roll_back or not isinstance(error, Exception):
                 raise
 
     def _send(self, verb: str) -> object:
-        self._guard.note_savepoint(self._name)
-        return self._guard.execute(steps.Statement(f"{verb} {self._name}"))
+        self._guard.transaction.checkpoints.note_savepoint(self._name)
+        return self._guard.link.execute(steps.Statement(f"{verb} {self._name}"))
 
 
 def require_checkers_database(work: UnitOfWork, own: Identity | None = None) -> Flow[Identity]:
@@ -331,7 +331,7 @@ def _store_and_commit(work: UnitOfWork) -> Flow[None]:
         if work.outgoing:
             # Flush now, so that its errors occur while certainly nothing has committed.
             assert work.guard is not None
-            yield from work.guard.flush(is_last=True)
+            yield from work.guard.transaction.flush(is_last=True)
             yield from store(work)
     except BaseException:
         yield from _roll_back(work)

@@ -21,7 +21,8 @@ from tallymq._base import tracing
 from tallymq._base.call_sites import CallSite
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
-from tallymq._db.guard.savepoints import Savepoints, Stop
+from tallymq._db.guard.intercept import Stop
+from tallymq._db.guard.savepoints import Savepoints
 from tallymq._db.guard.swallowed import FailedPublish, drop_failures
 from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
 from tallymq._runtime import sending

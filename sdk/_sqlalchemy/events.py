@@ -18,9 +18,11 @@ from sqlalchemy.engine import Connection, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction
 
 from tallymq._db import errors, patches
-from tallymq._db.guard import Checked, Guard, Run
+from tallymq._db.guard import Guard, Run
 from tallymq._db.guard.control import Kind, Part, ending_in, parts_of
-from tallymq._db.guard.savepoints import Savepoints, Stop
+from tallymq._db.guard.intercept import Stop
+from tallymq._db.guard.savepoints import Savepoints
+from tallymq._db.guard.statements import Checked
 from tallymq._db.guard.undone import early_end, has_undone
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
@@ -81,8 +83,10 @@ def follow(savepoints: Savepoints, *targets: Connection | Session, may_end: bool
         _followed.setdefault(target, []).append(savepoints)
 
     def stop() -> None:
-        while unique:
-            _followed[unique.pop()].remove(savepoints)
+        for target in unique:
+            if savepoints in _followed[target]:
+                _followed[target].remove(savepoints)
+        unique.clear()
 
     return stop
 
@@ -116,7 +120,8 @@ def after_rollback(connection: Connection, action: Callable[[Connection], None])
 
 def _roll_back_early(connection: Connection) -> None:
     """Roll back now, and call the actions. SQLAlchemy has an event before its rollback, but none after it."""
-    actions, vars(connection)[_AFTER_ROLLBACK] = vars(connection)[_AFTER_ROLLBACK], []
+    actions = vars(connection)[_AFTER_ROLLBACK]
+    vars(connection)[_AFTER_ROLLBACK] = []
     if not actions or connection.invalidated:
         return
     try:
@@ -132,7 +137,7 @@ def report_to(guard: Guard, connection: Connection, run: Run) -> Stop:
     if connection in _guards:
         return lambda: None
     _guards[connection] = _Reporting(guard, run)
-    return lambda: _guards.pop(connection)
+    return lambda: _guards.pop(connection, None)
 
 
 def note_message(connections: list[Any]) -> None:
@@ -165,8 +170,10 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
     if is_unbegun and [each.kind for each in _parts(connection, statement)] == [Kind.BEGIN]:
         return statement, parameters
     if reporting := _guards.get(connection):
-        reporting.running = checked = reporting.run(reporting.guard.check(statement, parameters))
-        statement, parts = checked.sql, checked.parts
+        checked = reporting.run(reporting.guard.statements.check(statement, parameters))
+        reporting.running = checked
+        statement = checked.sql
+        parts = checked.parts
     elif (ending := ending_in(parts := _parts(connection, statement))) and _has_waiting(connection):
         _undone.update(filter(None, [connection.get_transaction()]))
         raise early_end(ending)
@@ -185,15 +192,15 @@ def _executed(connection: Connection, _cursor: object, statement: str, *_others:
     if (reporting := _guards.get(connection)) and (checked := reporting.running):
         reporting.running = None
         if checked.from_commit:
-            reporting.run(reporting.guard.succeeded(checked))
+            reporting.run(reporting.guard.statements.succeeded(checked))
 
 
 def _before_commit(connection: Connection) -> None:
     with rolled_back(connection):
         if reporting := _guards.get(connection):
             if not reporting.guard.only_watches:
-                raise reporting.guard.refuse("commit() of SQLAlchemy's transaction object")
-            reporting.guard.has_ended = True
+                raise reporting.guard.state.refuse("commit() of SQLAlchemy's transaction object")
+            reporting.guard.state.has_ended = True
         if _has_waiting(connection):
             raise too_late()
     if (transaction := connection.get_transaction()) is not None and transaction in _marked:
@@ -217,7 +224,7 @@ def _note_undone(connection: Connection, error: BaseException, statement: object
         if any(each.kind in {Kind.RELEASE, Kind.ROLLBACK_TO} for each in parts):
             _failed_to_end[savepoints] = weakref.ref(connection)
     if reporting := _guards.get(connection):
-        reporting.guard.failed(reporting.running or Checked(statement, []), error)
+        reporting.guard.statements.failed(reporting.running or Checked(statement, []), error)
         reporting.running = None
     transaction = connection.get_transaction()
     if transaction is None:

@@ -22,8 +22,7 @@ from tallymq._db.adapter import Adapter, driver_adapter_of
 from tallymq._db.guard import Guard, Hooks, Run
 from tallymq._db.guard.beneath import watch_beneath
 from tallymq._db.guard.checkpoints import Checkpoints
-from tallymq._db.guard.intercept import Overrides, intercept
-from tallymq._db.guard.savepoints import Stop
+from tallymq._db.guard.intercept import Overrides, Stop, intercept, stop_all
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import follow, is_undone, note_last_check, release_quietly, report_to
 from tallymq._sqlalchemy.listeners import CommitListeners, of_application
@@ -55,7 +54,7 @@ class Guarded:
         self._watch(connection)
         if isinstance(target, Session):
             event.listen(target, "after_begin", self._after_begin)
-            self._stops.append(lambda: event.remove(target, "after_begin", self._after_begin))
+            self._stops.append(self._stop_listening)
 
     @property
     def is_active(self) -> bool:
@@ -91,9 +90,10 @@ class Guarded:
         self._stops.append(intercept(savepoint, overrides))
 
     def _watch(self, connection: Connection) -> None:
-        guard, self._connection = self._guard, connection
+        guard = self._guard
+        self._connection = connection
         self._connection_stops = [
-            follow(guard.savepoints, self._target, connection, may_end=guard.only_watches),
+            follow(guard.messages.savepoints, self._target, connection, may_end=guard.only_watches),
             report_to(guard, connection, self._run),
         ]
         if guard.only_watches:
@@ -104,13 +104,13 @@ class Guarded:
         def roll_back(plain: Callable[[], object]) -> None:
             # A rollback of the pool's connection, as after a failed flush. The connection then returns to its pool, and
             # the session's later statements use another connection.
-            guard.note_rollback()
+            guard.transaction.note_real_rollback()
             if connection is not self._target:
-                _stop_all(beneath)
+                stop_all(beneath)
             plain()
 
-        of_pool = {"commit": lambda _plain: guard.note_ignored_commit(), "rollback": roll_back}
-        self._connection_stops += [lambda: _stop_all(beneath), intercept(connection.connection, of_pool)]
+        of_pool = {"commit": lambda _plain: guard.transaction.note_ignored_commit(), "rollback": roll_back}
+        self._connection_stops += [lambda: stop_all(beneath), intercept(connection.connection, of_pool)]
         if connection is not self._target:
             ends = {name: self._overrides[name] for name in ("commit", "rollback")}
             self._connection_stops.append(intercept(connection, ends, Connection))
@@ -118,8 +118,12 @@ class Guarded:
     def _after_begin(self, _session: Session, transaction: SessionTransaction, connection: Connection) -> None:
         """Follow a session to its next connection, however its last transaction ended."""
         if transaction.parent is None and self._is_successor(connection):
-            _stop_all(self._connection_stops)
+            stop_all(self._connection_stops)
             self._watch(connection)
+
+    def _stop_listening(self) -> None:
+        if event.contains(self._target, "after_begin", self._after_begin):
+            event.remove(self._target, "after_begin", self._after_begin)
 
     def _is_successor(self, connection: Connection) -> bool:
         watched = self._connection
@@ -127,7 +131,7 @@ class Guarded:
 
     def restart(self, session: Session) -> None:
         """Roll a session back, and guard its next transaction."""
-        _stop_all(self._connection_stops)
+        stop_all(self._connection_stops)
         if (transaction := session.get_transaction()) is not None:
             while (nested := session.get_nested_transaction()) is not None:
                 nested.rollback()
@@ -147,29 +151,24 @@ class Guarded:
             return plain(nested=True)
         if not self._target.in_transaction():
             return plain()
-        self._run(self._guard.set_checkpoint())
+        self._run(self._guard.transaction.set_checkpoint())
         return _Begun(self._target)
 
     def _close(self, plain: Callable[[], object]) -> object:
         history = self._guard.history
-        if self._guard.is_in_call and not history.has_committed:
+        if history.is_of_call and not history.has_committed:
             has_only_read = not (history.has_uncommitted_work or history.has_error)
             if has_only_read and isinstance(self._target, Session) and self._target in pinned_sessions:
                 self._target.expunge_all()
                 return None
             # After scoped_session.remove(), the handler would commit in a new session, on every attempt.
-            raise self._guard.refuse("close() or remove()")
+            raise self._guard.state.refuse("close() or remove()")
         return self._overrides["close"](plain)
 
     def _stop(self) -> None:
         note_last_check(self._connection)
-        _stop_all(self._connection_stops)
-        _stop_all(self._stops)
-
-
-def _stop_all(stops: list[Stop]) -> None:
-    while stops:
-        stops.pop()()
+        stop_all(self._connection_stops)
+        stop_all(self._stops)
 
 
 def _ignore(*_arguments: object) -> None:
@@ -219,7 +218,7 @@ class _SessionCheckpoints(Checkpoints):
     """
 
     def __init__(self, session: Session, guard: Guard, guarded: Guarded) -> None:
-        super().__init__(guard.dialect, guard.execute)
+        super().__init__(guard.link.dialect, guard.link.execute)
         self._session = session
         self._guard = guard
         self._guarded = guarded
@@ -257,7 +256,7 @@ class _SessionCheckpoints(Checkpoints):
             # The end of the task's savepoint calls the listeners.
             return
         if self._guarded.is_active and self._listeners.are_paired:
-            self._guard.require_single("A commit of a session with after_commit listeners")
+            self._guard.transaction.require_single("A commit of a session with after_commit listeners")
         yield self._guarded.call(lambda: self._listeners.run(is_repeat=is_repeat))
 
     def prepare_real_commit(self) -> None:
@@ -325,9 +324,9 @@ class _SessionCheckpoints(Checkpoints):
         )
         if not (self._listeners.have_run and has_listeners):
             nested.rollback()
-        elif self._guard.history.has_lost_work:
+        elif self._guard.history.loss is not None:
             nested.rollback()
-            raise self._guard.refuse_imitation(
+            raise self._guard.state.refuse_imitation(
                 "A session with after_commit and rollback listeners commits and rolls back"
             )
         else:

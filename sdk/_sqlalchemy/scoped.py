@@ -79,7 +79,7 @@ class PinningRegistry:
             pin.inner_scopes[scope] = sys.exception()
             # The inner scope's commit or rollback would also decide the work of the outer scope.
             if (guard := guard_of(pin.session)) is not None and _has_unfinished_work(guard):
-                raise guard.refuse_with(_unfinished)
+                raise guard.state.refuse_with(_unfinished)
         return pin.session
 
     def has(self) -> bool:
@@ -179,13 +179,13 @@ def _end_inner_scope(session: Any, *, has_failed: bool) -> None:
         return
     if not has_failed:
         if _has_unfinished_work(guard):
-            guard.refuse_with(_unfinished)
+            guard.state.refuse_with(_unfinished)
     elif guard.only_watches:
         session.info[_HAS_FAILED] = True
         event.listen(_blocking(session), "before_commit", _refuse_after_failure)
         event.listen(_blocking(session), "after_rollback", _forget_failure)
     elif guard.history.has_uncommitted_work or guard.history.has_error:
-        guard.refusal_until_rollback = _unfinished
+        guard.state.refusal_until_rollback = _unfinished
 
 
 def _unfinished() -> ConfigurationError:
@@ -210,7 +210,7 @@ def _blocking(session: Any) -> Any:
 
 
 def _is_in_handler() -> bool:
-    return any(guard.is_in_call for guard in current_guards())
+    return any(guard.history.is_of_call for guard in current_guards())
 
 
 def _watched(session: Any) -> Any:

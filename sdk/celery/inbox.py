@@ -16,7 +16,7 @@ from celery.exceptions import Ignore, Reject, Retry
 
 from tallymq._base import flows
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.guard import Guard, guard_of
+from tallymq._db.guard import Guard, Policy, guard_of
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim, RolledBack
@@ -139,20 +139,21 @@ class InboxTask(Task):  # type: ignore[misc]
         # Inside the caller's transaction, a real rollback would take the caller's work too.
         adapter = adapter_of(db)
         expects_rollbacks = self._rolls_back or adapter.may_be_nested(db)
-        guard = Guard(adapter, db, [], intercepts=database.client().settings.guard, expects_rollbacks=expects_rollbacks)
+        policy = Policy(intercepts=database.client().settings.guard, expects_rollbacks=expects_rollbacks)
+        guard = Guard(adapter, db, [], policy)
         try:
             outcome = flows.run(guard.call(partial(_outcome_of, call)))
-            if not guard.is_rolled_back:
+            if not guard.state.is_rolled_back:
                 flows.run(guard.finish())
         finally:
             guard.stop()
-        if guard.needs_repeat(duplicates):
-            raise _Repeat(guard.duplicates)
+        if guard.attempt.needs_repeat(duplicates):
+            raise _Repeat(guard.attempt.duplicates)
         return outcome, guard
 
 
 class _Repeat(Exception):
-    """The task must run again at once: see `Guard.needs_repeat`."""
+    """The task must run again at once: see `Attempt.needs_repeat`."""
 
     def __init__(self, duplicates: set[str]) -> None:
         self.duplicates = duplicates

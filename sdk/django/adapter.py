@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import ExitStack
 from typing import Any
 
 from django.db import transaction
@@ -17,7 +16,7 @@ from tallymq._db.adapter import Adapter, driver_adapter_of
 from tallymq._db.guard import Guard, Hooks
 from tallymq._db.guard.beneath import watch_beneath
 from tallymq._db.guard.checkpoints import Checkpoints
-from tallymq._db.guard.intercept import intercept, unwrapped
+from tallymq._db.guard.intercept import Stop, intercept, stop_all, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.databases.schema import known_dialect
 from tallymq.django.savepoints import Watcher
@@ -70,20 +69,19 @@ class DjangoAdapter(Adapter):
         """Override commit() and rollback(), which Django would refuse inside a block."""
         connection = unwrapped(connection)
         Watcher.of(connection)
-        stops = ExitStack()
+        stops: list[Stop] = []
         overrides = {name: each for name, each in guard.overrides().items() if name in {"commit", "rollback"}}
         if overrides:
-            beneath = stops.enter_context(ExitStack())
-            beneath.callback(watch_beneath(guard, driver_adapter_of(connection.connection), connection.connection))
+            stop_beneath = watch_beneath(guard, driver_adapter_of(connection.connection), connection.connection)
 
             def close(plain: Callable[[], None]) -> None:
                 # The driver's connection may return to a pool.
-                beneath.close()
+                stop_beneath()
                 plain()
 
-            stops.callback(intercept(connection, {**overrides, "close": close}))
+            stops = [stop_beneath, intercept(connection, {**overrides, "close": close})]
         return Hooks(
-            stops.close,
+            lambda: stop_all(stops),
             lambda: self.dialect == "postgresql" or not is_undone(connection),
             _Checkpoints(connection, guard),
         )
@@ -130,7 +128,7 @@ class _Checkpoints(Checkpoints):
     """Checkpoints whose rollback also discards later on_commit callbacks, and makes the block usable after an error."""
 
     def __init__(self, connection: BaseDatabaseWrapper, guard: Guard) -> None:
-        super().__init__(guard.dialect, guard.execute)
+        super().__init__(guard.link.dialect, guard.link.execute)
         self._connection = connection
         self._callbacks = 0
 

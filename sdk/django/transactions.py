@@ -338,7 +338,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
             send_with(connection, named, timeout_s)
     except Exception as error:
         if guard := guard_of(connection):
-            guard.messages.append(FailedPublish(error))
+            guard.messages.add_failure(error)
         else:
             Watcher.of(connection)
             transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)

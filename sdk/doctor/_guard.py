@@ -10,7 +10,7 @@ from typing import Any
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.adapter import Adapter, adapter_of, packages_of
-from tallymq._db.guard import Guard
+from tallymq._db.guard import Guard, Policy
 from tallymq._db.sources import Source
 from tallymq._db.steps import Statement
 from tallymq.doctor._finding import Finding
@@ -60,11 +60,11 @@ def _is_guarded(adapter: Adapter, connection: Any, way: str) -> Flow[bool]:  # n
     yield adapter.execute(connection, Statement("SAVEPOINT tallymq_doctor")) if is_lazy else adapter.begin(connection)
     try:
         yield adapter.execute(connection, Statement("SELECT 1"))
-        guard = Guard(adapter, connection, [])
+        guard = Guard(adapter, connection, [], Policy())
         try:
             yield connection.commit() if way == "commit()" else adapter.execute(connection, Statement("COMMIT"))
         finally:
             guard.stop()
-        return guard.history.has_committed and not guard.is_rolled_back
+        return guard.history.has_committed and not guard.state.is_rolled_back
     finally:
         yield adapter.rollback(connection)

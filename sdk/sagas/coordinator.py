@@ -165,7 +165,7 @@ class Coordinator:
             # That INSERT is no change of the application.
             guard.history.take_recent_changes()
             if follows_changes and not is_new:
-                guard.warn_if_kept(
+                guard.messages.warn_if_kept(
                     f"SagaExists was caught for the saga {self.name} {saga.id}, so the changes before start() commit "
                     "without a saga. Let it leave the block, or call start() before the changes"
                 )

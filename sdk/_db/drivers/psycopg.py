@@ -181,26 +181,26 @@ def _transaction(guard: Guard, plain: Any, *arguments: object, **named: object) 
     Right after a commit, psycopg's block would be a transaction of its own and not a savepoint. In that case the end of
     the block counts as a commit too.
     """
-    was_idle = guard.is_idle
+    was_idle = guard.history.is_idle
     try:
         with plain(*arguments, **named) as block:
             yield block
     finally:
-        guard.is_idle = was_idle
+        guard.history.is_idle = was_idle
     if was_idle:
-        guard.run(guard.commit())
+        guard.run(guard.transaction.commit())
 
 
 @contextlib.asynccontextmanager
 async def _transaction_async(guard: Guard, plain: Any, *arguments: object, **named: object) -> AsyncIterator[object]:
-    was_idle = guard.is_idle
+    was_idle = guard.history.is_idle
     try:
         async with plain(*arguments, **named) as block:
             yield block
     finally:
-        guard.is_idle = was_idle
+        guard.history.is_idle = was_idle
     if was_idle:
-        await guard.run(guard.commit())
+        await guard.run(guard.transaction.commit())
 
 
 def _begin_statement(connection: Blocking | Async) -> str:

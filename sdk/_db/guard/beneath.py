@@ -8,9 +8,9 @@ from typing import Any
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.guard.control import WRITES, Kind, parts_of
-from tallymq._db.guard.guard import Guard, Guardable, Run, leave
-from tallymq._db.guard.intercept import Overrides
-from tallymq._db.guard.savepoints import Stop
+from tallymq._db.guard.guard import Guard
+from tallymq._db.guard.hooks import NO_HOOKS, Guardable, Run, leave
+from tallymq._db.guard.intercept import Overrides, Stop
 from tallymq._db.guard.undone import undone
 
 
@@ -32,7 +32,8 @@ class _Beneath:
     def __init__(self, guard: Guard, adapter: Guardable, connection: object) -> None:
         self.run: Run = flows.run_async if adapter.is_async else flows.run
         self._guard = guard
-        self._was_open = self._has_ended = False
+        self._was_open = False
+        self._has_ended = False
         """Whether the driver's transaction was seen open, and whether it was seen to end after that.
 
         The driver may begin the transaction as late as the first write, so "not open" alone does not mean "ended".
@@ -41,19 +42,21 @@ class _Beneath:
         self._hooks = adapter.hook(connection, self)
 
     def stop(self) -> None:
+        if self._hooks is NO_HOOKS:
+            return
         try:
             self._look()
             if self._has_ended:
-                self._guard.note_rollback()
+                self._guard.transaction.note_real_rollback()
         finally:
             self._hooks.stop()
-            # The hooks refer to this object, and such a reference cycle would keep a dropped connection open.
-            del self._hooks
+            self._hooks = NO_HOOKS
 
     def _look(self) -> None:
-        if self._guard.is_running_own:
+        if self._guard.link.is_running_own:
             # The guard may be beginning the next transaction.
-            self._was_open = self._has_ended = False
+            self._was_open = False
+            self._has_ended = False
         elif self._hooks.is_open():
             self._was_open = True
         else:
@@ -64,39 +67,39 @@ class _Beneath:
 
         def commit() -> Flow[None]:
             yield None
-            self._guard.note_ignored_commit()
+            self._guard.transaction.note_ignored_commit()
 
         def rollback(plain: Callable[[], object]) -> object:
-            self._has_ended = not self._guard.is_running_own
+            self._has_ended = not self._guard.link.is_running_own
             return plain()
 
         overrides: dict[str, Callable[..., Any]] = {"commit": lambda _plain: self.run(commit()), "rollback": rollback}
         # Only sqlite3 ends `with connection:` without calling those methods.
-        return overrides | ({"__exit__": leave} if self._guard.dialect == "sqlite" else {})
+        return overrides | ({"__exit__": leave} if self._guard.link.dialect == "sqlite" else {})
 
     def statement(self, sql: Any, send: Callable[[Any], object], parameters: object = None) -> Flow[Any]:
         """See `Observer`."""
         self.note(sql)
         result = yield send(sql)
-        self._was_open |= not self._guard.is_running_own and self._hooks.is_open()
+        self._was_open |= not self._guard.link.is_running_own and self._hooks.is_open()
         return result
 
     def note(self, sql: object) -> Callable[[], None]:
         """Record the writes in a text of SQL, and refuse a statement that would commit."""
         guard = self._guard
         self._look()
-        if not guard.is_running_own:
-            parts = parts_of(guard.dialect, sql)
+        if not guard.link.is_running_own:
+            parts = parts_of(guard.link.dialect, sql)
             kinds = {each.kind for each in parts}
             if self._has_ended and kinds & {*WRITES, Kind.SAVEPOINT}:
-                guard.is_broken = True
+                guard.state.doom()
                 raise undone()
             if Kind.ROLLBACK in kinds and len(parts) == 1:
                 # If the ROLLBACK came through the ORM, the guard knows of it, and has replaced it by ROLLBACK AND
-                # CHAIN, which begins the next transaction.
-                has_work = guard.is_in_call or guard.history.has_committed or guard.history.has_uncommitted_work
-                self._has_ended = "AND CHAIN" not in parts[0].text or (has_work and not guard.is_rolled_back)
-            elif kinds != {Kind.BEGIN} or guard.dialect != "sqlite":
+                # CHAIN, which begins the next transaction. Otherwise no warning names a possible write, so it counts.
+                loses_work = guard.history.would_lose_work(counts_possible_writes=True)
+                self._has_ended = "AND CHAIN" not in parts[0].text or (loses_work and not guard.state.is_rolled_back)
+            elif kinds != {Kind.BEGIN} or guard.link.dialect != "sqlite":
                 # The ORMs send BEGIN to SQLite themselves, where it commits nothing.
-                guard.record(parts)
+                guard.statements.record(parts)
         return lambda: None

@@ -24,7 +24,7 @@ class Checkpoints:
         """The name of the checkpoint's savepoint, or "" if there is no checkpoint. No name is used twice, so a rollback
         to a checkpoint that no longer exists fails.
         """
-        self.is_innermost = False
+        self._is_innermost = False
         """Whether the checkpoint can be released without also releasing a savepoint of the application."""
 
     @property
@@ -43,7 +43,13 @@ class Checkpoints:
 
     def adopt(self, name: str) -> None:
         """Make a savepoint that has just been set the checkpoint."""
-        self.name, self.is_innermost = name, True
+        self.name = name
+        self._is_innermost = True
+
+    def note_savepoint(self, name: str) -> None:
+        """Record that a statement sets, releases or rolls back a savepoint."""
+        if not name.startswith(PREFIX):
+            self._is_innermost = False
 
     def flush(self, *, is_repeat: bool = False) -> Flow[None]:
         """Do what an ORM does before it commits.
@@ -64,7 +70,7 @@ class Checkpoints:
 
     def release(self) -> Flow[None]:
         """Release the checkpoint if that is possible. PostgreSQL holds a lock for each savepoint that stays open."""
-        if self.name and self.is_innermost:
+        if self.name and self._is_innermost:
             yield self._execute(Statement(f"RELEASE SAVEPOINT {self.name}"))
         self.forget()
 
@@ -75,7 +81,7 @@ class Checkpoints:
     def restore(self) -> Flow[None]:
         """Undo what was done since the checkpoint."""
         yield self._execute(Statement(f"ROLLBACK TO SAVEPOINT {self.name}"))
-        self.is_innermost = True
+        self._is_innermost = True
 
     def restart(self) -> Flow[None]:
         """Roll the whole transaction back and begin another. This serves a rollback when there is no checkpoint."""

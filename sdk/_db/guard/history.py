@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import sys
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import errors
@@ -40,21 +41,38 @@ class _Unit:
     error: BaseException | None = None
 
 
+class Loss(NamedTuple):
+    """A rollback that has undone changes, or has followed an error."""
+
+    site: CallSite
+    cause: BaseException | None
+    is_transient: bool
+    """Whether the cause is a conflict or a timeout, so that a retry may succeed."""
+
+
 class History:
     """The changes, messages, commits and rollbacks of one block, or of one call of a handler."""
 
-    def __init__(self, checkpoints: Checkpoints) -> None:
+    def __init__(self, checkpoints: Checkpoints, *, is_of_call: bool) -> None:
+        self.is_of_call = is_of_call
         self._checkpoints = checkpoints
         self._unit = _Unit()
         self._writes_first: bool | None = None
         """Whether a change came before the first message. None until there is a change or a message."""
-        self._has_kept_work = self._has_kept_messages = self._has_unreported_work = False
-        self.has_lost_work = self._has_met_conflict = self._has_recent_changes = False
-        self.has_committed = self.has_rolled_back = False
+        self._has_kept_work = False
+        self._has_kept_messages = False
+        self._has_unreported_work = False
+        """Whether the last commit that kept any work kept no message."""
+        self._has_recent_changes = False
+        self.has_committed = False
+        self.has_rolled_back = False
+        self.is_idle = False
+        """Whether the application has committed, and no statement has followed its last commit or rollback. If so, the
+        application believes that no transaction is open.
+        """
         self.message_count = 0
-        self.cause: BaseException | None = None
-        """The error that led to the last rollback."""
-        self.rollback_site: CallSite | None = None
+        self.loss: Loss | None = None
+        """The first transient loss, or else the last loss."""
 
     @property
     def _has_certain_changes(self) -> bool:
@@ -85,13 +103,15 @@ class History:
         if part.kind not in WRITES:
             return
         self._unit.has_writes |= part.kind is not Kind.MAY_WRITE
-        self._unit.may_have_writes = self._has_recent_changes = True
+        self._unit.may_have_writes = True
+        self._has_recent_changes = True
         if self._writes_first is None:
             self._writes_first = True
 
     def take_recent_changes(self) -> bool:
         """Return whether changes were made since the last call of this method."""
-        found, self._has_recent_changes = self._has_recent_changes, False
+        found = self._has_recent_changes
+        self._has_recent_changes = False
         return found or self._checkpoints.has_unflushed
 
     def failed(self, error: BaseException) -> None:
@@ -108,27 +128,33 @@ class History:
 
     def committed(self) -> None:
         """Record a commit."""
-        unit = self._unit
         if self.has_uncommitted_work:
-            self._has_kept_work, self._has_unreported_work = True, not unit.has_messages
-            self._has_kept_messages |= unit.has_messages
-        self.has_committed, self._unit = True, _Unit()
+            self._has_kept_work = True
+            self._has_kept_messages |= self._unit.has_messages
+            self._has_unreported_work = not self._unit.has_messages
+        self.has_committed = True
+        self.is_idle = True
+        self._unit = _Unit()
 
-    def rolls_back(self) -> bool:
-        """Record a rollback, before it runs. Return whether it undoes work, and does not merely end a read."""
+    def would_lose_work(self, *, counts_possible_writes: bool) -> bool:
+        """Return whether a real rollback would now lose work, and not merely end a read."""
+        has_work = self.has_uncommitted_work if counts_possible_writes else self.has_certain_work
+        # A call's transaction begins with its inbox rows.
+        return has_work or self.has_committed or self.is_of_call
+
+    def rolls_back(self) -> None:
+        """Record a rollback, before it runs."""
         causes = [each for each in (sys.exception(), self._unit.error) if each is not None]
-        if not self._has_met_conflict and (causes or self._has_certain_changes):
+        has_met_conflict = self.loss is not None and self.loss.is_transient
+        if not has_met_conflict and (causes or self._has_certain_changes):
             transient = [each for each in causes if errors.is_transient(each)]
-            self.cause = next(iter(transient + causes), None)
-            self.rollback_site = call_site()
-            self.has_lost_work = True
-            self._has_met_conflict = bool(transient)
+            cause = next(iter(transient + causes), None)
+            self.loss = Loss(call_site(), cause, is_transient=bool(transient))
         if warning := self._warning(is_forced=bool(causes)):
             call_site().log_once(logging.WARNING, warning)
-        undoes_work = self.has_uncommitted_work if self.has_error else self.has_certain_work
         self.has_rolled_back = True
+        self.is_idle = self.has_committed
         self._unit = _Unit()
-        return undoes_work
 
     def _warning(self, *, is_forced: bool) -> str:
         """Return what a rollback may undo by mistake, or ""."""
@@ -142,9 +168,8 @@ class History:
         return _UNDOES_CALL if self._unit.may_have_writes else ""
 
     @property
-    def has_no_effect(self) -> bool:
-        """After a call has returned, whether it has rolled back work and kept none.
-
-        A rollback after a conflict or a timeout always counts, because a retry may succeed.
-        """
-        return self._has_met_conflict or (self.has_lost_work and not (self._has_kept_work or self.has_uncommitted_work))
+    def total_loss(self) -> Loss | None:
+        """After a call has returned, its loss if it has kept no work. A transient loss always counts."""
+        if self.loss is None or self.loss.is_transient:
+            return self.loss
+        return None if self._has_kept_work or self.has_uncommitted_work else self.loss

@@ -16,13 +16,14 @@ from types import FunctionType, MethodDescriptorType
 from typing import Any
 
 from tallymq._db.guard import cpython
-from tallymq._db.guard.savepoints import Stop
 
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""
+Stop = Callable[[], object]
+"""Removes a hook. It may be called again, and then finishes what an interrupted call has left."""
 
 _FUNCTIONS = (FunctionType, MethodDescriptorType)
-_STORED = ("begin", "commit", "rollback", "close", "ensure_closed", "execute")
+_STORED = frozenset({"begin", "commit", "rollback", "close", "ensure_closed", "execute"})
 """The methods of a Python class that are routed too, since programs store them. A call may then pass the same override
 twice, once in the subclass and once beneath it.
 """
@@ -48,24 +49,39 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
         # outer overrides stay.
         return lambda: None
     has_subclass = base is None or not cpython.is_immutable(base)
-    if base is not None:
-        route(base, *(_storable(base, overrides) if has_subclass else overrides))
+    if base is not None and has_subclass:
+        _route_stored(base, overrides)
+    elif base is not None:
+        route(base, *overrides)
     if has_subclass:
         target.__class__ = _subclass(original, base or original, tuple(overrides))
     _overrides[id(target)] = overrides
 
     def stop() -> None:
-        if has_subclass:
-            target.__class__ = original
-        del _overrides[id(target)]
+        if _overrides.get(id(target)) is overrides:
+            if has_subclass:
+                target.__class__ = original
+            del _overrides[id(target)]
 
     return stop
 
 
-def _storable(base: type, overrides: Overrides) -> list[str]:
-    """Return the methods of a Python class to route. Mocks and instrumentation are left alone, to stay removable."""
-    methods = {name: getattr(base, name, None) for name in _STORED if name in overrides}
-    return [name for name, method in methods.items() if type(method) in _FUNCTIONS and not hasattr(method, "mock")]
+def stop_all(stops: list[Stop]) -> None:
+    """Remove hooks, the newest first. Each leaves the list only once it is removed, so a second call resumes."""
+    while stops:
+        stops[-1]()
+        stops.pop()
+
+
+def _route_stored(base: type, overrides: Overrides) -> None:
+    """Route the methods of a Python class that programs store, unless an earlier transaction has done so."""
+    if names := _STORED.intersection(overrides).difference(_routed.get(base, ())):
+        route(base, *(name for name in names if _is_plain(getattr(base, name, None))))
+
+
+def _is_plain(method: object) -> bool:
+    """Return False for mocks and instrumentation, which are not routed so that they stay removable."""
+    return type(method) in _FUNCTIONS and not hasattr(method, "mock")
 
 
 def unwrapped(connection: Any) -> Any:

@@ -12,9 +12,6 @@ from typing import Any, Self
 
 from tallymq._db.guard.control import Kind, Part
 
-Stop = Callable[[], object]
-"""Removes a hook."""
-
 
 class Savepoints:
     """The open savepoints of one transaction.

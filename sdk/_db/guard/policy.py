@@ -1,0 +1,23 @@
+"""What the owner of a transaction asks of its guard."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+
+class Policy(NamedTuple):
+    """The options of one guard."""
+
+    intercepts: bool = True
+    """False for the client's `guard=False`."""
+    expects_rollbacks: bool = False
+    """Whether a call may roll back before its first commit, and so needs a checkpoint at its start."""
+    is_shared: bool = False
+    """Whether the transaction holds the inbox rows of several messages. A real commit would mark them all as done, so
+    whatever may cause a commit is refused, even with `guard=False`.
+    """
+
+    @property
+    def only_watches(self) -> bool:
+        """Whether the application's commits and rollbacks are real."""
+        return not self.intercepts and not self.is_shared
