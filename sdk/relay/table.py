@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import accumulate
 
 from tallymq._base.records import check_name
+from tallymq._db.lexer import COMMENT_OPENERS
 from tallymq.databases.schema import table_names
 from tallymq.exceptions import ConfigurationError, Refused
 
@@ -31,7 +32,7 @@ PRESETS = {"debezium": {"id": "id", "topic": "aggregatetype", "key": "aggregatei
 IDENTIFIER = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_$-]{0,63}")
 """The allowed names of tables and columns: without quotes, and without `?` or `%`, which mark parameters."""
 WHERE_LENGTH_MAX = 1_000
-_NOT_IN_CONDITION = re.compile(r"[;?%]|--|/\*")
+_NOT_IN_CONDITION = (";", "?", "%", *COMMENT_OPENERS)
 _OWN_TABLES = frozenset(table_names()) - {MESSAGES}
 
 
@@ -57,7 +58,8 @@ def table_of(
 ) -> Table:
     """Parse the values of --table, --columns, --topic and --where. Raises ConfigurationError."""
     depths = [0, *accumulate((each == "(") - (each == ")") for each in where)]
-    if len(where) > WHERE_LENGTH_MAX or _NOT_IN_CONDITION.search(where) or min(depths) < 0 or depths[-1]:
+    has_forbidden = any(each in where for each in _NOT_IN_CONDITION)
+    if len(where) > WHERE_LENGTH_MAX or has_forbidden or min(depths) < 0 or depths[-1]:
         raise ConfigurationError(
             f"--where is one SQL condition of at most {WHERE_LENGTH_MAX:,} characters, without ; ? % or comments.",
             hint="For example: --where 'processed_at IS NULL'",

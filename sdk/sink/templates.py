@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import xxhash
 
+from tallymq._db import lexer
 from tallymq.exceptions import ConfigurationError
 from tallymq.sink import places
 from tallymq.sink.column_types import UNKNOWN, Columns, ColumnType
@@ -24,15 +25,11 @@ _VERBS = {
     "mysql": ("INSERT", "UPDATE", "DELETE", "REPLACE", "WITH", "SELECT"),
     "sqlite": ("INSERT", "UPDATE", "DELETE", "REPLACE", "WITH"),
 }
-_COMMENT = r"/\*.*?\*/|--[^\n]*"
-_QUOTED = r"""'[^']*'|"[^"]*"|`[^`]*`"""
-_SYNTAX = {
-    "postgresql": (_COMMENT, rf"\b[eE]'(?:[^'\\]|\\.|'')*'|{_QUOTED}|(?P<tag>\$(?!\d)\w*\$).*?(?P=tag)", r"\$\d+"),
-    "mysql": (r"/\*.*?\*/|(?:--\s|#)[^\n]*", r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`""", r"\?"),
-    "sqlite": (_COMMENT, rf"{_QUOTED}|\[[^]]*]", r"\?"),
-}
-"""The comments, quoted texts and positional parameters of each dialect."""
-_ARITHMETIC, _COMPARISONS = {"+", "-", "*", "/", "%"}, {"<", ">", "<=", ">=", "<>", "<=>", "BETWEEN"}
+_PARAMETER = rf"(?<!\w):({FIELD})"
+_POSITIONAL = {"postgresql": r"\$\d+", "mysql": r"\?", "sqlite": r"\?"}
+_WORD_OR_OPERATOR = r"\w[\w$]*|::|->>?|<=>|<>|[<>!]=|\S"
+_ARITHMETIC = {"+", "-", "*", "/", "%"}
+_COMPARISONS = {"<", ">", "<=", ">=", "<>", "<=>", "BETWEEN"}
 _OVERFLOW = "ABS(-9223372036854775807 - 1)"
 """Fails on MySQL and SQLite, but only if it is evaluated."""
 
@@ -58,7 +55,10 @@ class Template:
         words: Sequence[str] = (),
         table: str = "",
     ) -> None:
-        self.parts, self.parameters, self.words, self.table = parts, parameters, words, table
+        self.parts = parts
+        self.parameters = parameters
+        self.words = words
+        self.table = table
         self.reads_body = any(each.field.is_in_body for each in parameters)
         if dialect == "postgresql":
             self.sql = parts[0] + "".join(f"${number}{part}" for number, part in enumerate(parts[1:], 1))
@@ -99,31 +99,29 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
 
     `columns` are those of its table, and `types` those of its parameters if the database infers them.
     """
-    comment, quoted, positional = _SYNTAX[dialect]
-    pattern = (
-        rf"(?P<comment>{comment})|{quoted}|(?<!\w):(?P<field>{FIELD})|(?P<positional>{positional})"
-        r"|\w[\w$]*|::|->>?|<=>|<>|[<>!]=|\S"
-    )
-    tokens = [each for each in re.finditer(pattern, sql, re.DOTALL) if not each["comment"]]
-    if tokens and tokens[-1][0] == ";":
-        sql = sql[: tokens.pop().start()]
-    words = [each[0].upper() for each in tokens]
+    tokens = _tokens(dialect, sql)
+    if tokens and tokens[-1].text == ";":
+        sql = sql[: tokens.pop().start]
+    words = [each.text.upper() for each in tokens]
     if ";" in words:
         raise ConfigurationError("--sql takes one statement.", hint="Repeat --sql for each.")
     if not words or words[0] not in _VERBS[dialect]:
         raise ConfigurationError(f"On this database, --sql begins with one of {', '.join(_VERBS[dialect])}.")
     destinations = Destinations(dialect, words, {name.upper(): each for name, each in columns})
-    table = "".join(each[0] for each in tokens[slice(*places.table(dialect, words))])
-    inferred, found = iter(types), []
-    parts, parameters, end = [], [], 0
+    table = "".join(each.text for each in tokens[slice(*places.table(dialect, words))])
+    inferred = iter(types)
+    found = []
+    parts = []
+    parameters = []
+    end = 0
     for place, token in enumerate(tokens):
-        if token["positional"]:
-            raise ConfigurationError(f"{token[0]} names no field.", hint="Write parameters like :amount or :@key.")
-        if re.fullmatch(f"['\"]:{FIELD}['\"]", token[0]):
-            raise ConfigurationError(f"{token[0]} is a constant text.", hint="Write a parameter without quotes.")
-        if token["field"]:
+        if re.fullmatch(_POSITIONAL[dialect], token.text):
+            raise ConfigurationError(f"{token.text} names no field.", hint="Write parameters like :amount or :@key.")
+        if re.fullmatch(f"['\"]:{FIELD}['\"]", token.text):
+            raise ConfigurationError(f"{token.text} is a constant text.", hint="Write a parameter without quotes.")
+        if field := re.fullmatch(_PARAMETER, token.text):
             inserted_as = destinations.inserted.get(places.wrapped(words, place, place + 1))
-            parameter = _parameter(dialect, Field.parse(token["field"]), words, place, inserted_as)
+            parameter = _parameter(dialect, Field.parse(field[1]), words, place, inserted_as)
             found.append(destinations.of(place))
             parameter = _typed(parameter, found[-1], next(inferred, None))
             marker = destinations.null_marker(place)
@@ -131,14 +129,14 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
             parameter = replace(
                 parameter,
                 place=f"{table}.{found[-1].column.lower()}" if found[-1].column else "",
-                null_marker=None if marker is None else tokens[marker][0],
+                null_marker=None if marker is None else tokens[marker].text,
                 is_cast=destinations.has_cast(place),
                 zone_use=zone_use,
                 selects_zone=zone_use is not None and (found[-1].type or UNKNOWN).kind != "text",
             )
             parameters.append(parameter)
-            parts.append(sql[end : token.start()])
-            end = token.end()
+            parts.append(sql[end : token.start])
+            end = token.end
     # On SQLite, the text '-5' would pass `:amount > 0`, and then be added as a number.
     numbers = {each.field.name for each in parameters if each.is_number}
     parameters = [
@@ -146,11 +144,17 @@ def parse(dialect: str, sql: str, columns: Columns = (), types: Sequence[ColumnT
         for each in parameters
     ]
     template = Template(dialect, [*parts, sql[end:]], parameters, words, table)
-    template.normal_form = [each[0].upper() if each[0].isidentifier() else each[0] for each in tokens]
+    template.normal_form = [each.text.upper() if each.text.isidentifier() else each.text for each in tokens]
     pairs = list(zip(parameters, found, strict=True))
     if dialect != "postgresql":
         template.untyped = [each.field.name for each, where in pairs if where.type is None and not each.is_number]
     return template
+
+
+def _tokens(dialect: str, sql: str) -> list[lexer.Token]:
+    code = f"{_PARAMETER}|{_POSITIONAL[dialect]}|{_WORD_OR_OPERATOR}"
+    # A server of another version skips MySQL's /*! ... */, and a value with */ in it would then become code.
+    return [each for each in lexer.tokens(dialect, sql, code, reads_executable=False) if each.kind != lexer.COMMENT]
 
 
 def _typed(parameter: Parameter, destination: Destination, inferred: ColumnType | None) -> Parameter:

@@ -13,13 +13,14 @@ from typing import Any
 
 from tallymq._base.flows import Flow
 from tallymq._db.errors import first_line
-from tallymq._db.guard.control import LEADING_BLANKS, Part
+from tallymq._db.guard.control import Part
 from tallymq._db.guard.local_settings import LocalSettings
+from tallymq._db.lexer import code_start
 from tallymq._db.steps import Statement, number, text
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
 _CREATE_TEMPORARY = re.compile(
-    rf"""{LEADING_BLANKS} CREATE\s+ (?:(?:GLOBAL|LOCAL)\s+)? TEMP(?:ORARY)?\s+TABLE\s+
+    r"""CREATE\s+ (?:(?:GLOBAL|LOCAL)\s+)? TEMP(?:ORARY)?\s+TABLE\s+
     (?:IF\s+NOT\s+EXISTS\s+)? (?:pg_temp\.)?
     (?: "(?P<quoted>[^"]+)" | (?P<name>\w+) ) (?: .*? \bON\s+COMMIT\s+(?P<action>DELETE|DROP) )?""",
     _FLAGS,
@@ -55,7 +56,7 @@ class CommitEffects:
     def note(self, parts: list[Part], parameters: object) -> Flow[bool]:
         """Record statements before they run. Return whether they only change settings and control the transaction."""
         for part in parts:
-            if table := _CREATE_TEMPORARY.match(part.text):
+            if table := _CREATE_TEMPORARY.match(part.text, code_start("postgresql", part.text)):
                 self._on_commit[table["quoted"] or table["name"].lower()] = (table["action"] or "").upper()
             elif "temp" in part.text.lower() and (table := _SELECT_INTO.search(part.text)):
                 self._on_commit[table[1].lower()] = ""

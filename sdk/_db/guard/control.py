@@ -12,6 +12,8 @@ import itertools
 import re
 from typing import NamedTuple
 
+from tallymq._db import lexer
+
 
 class Kind(enum.Enum):
     """What a statement does to the open transaction."""
@@ -42,8 +44,8 @@ UNKNOWN_WRITE = "write"
 """Stands for the SQL of a call that writes without showing a statement."""
 UNKNOWN_CALL = "read or write"
 """Stands for the SQL of a call that may read or write, such as COPY."""
-LEADING_BLANKS = r"(?:\s|/\*.*?\*/|--[^\n]*+)*+"
-CACHED_STATEMENTS_MAX, CACHED_CHARACTERS_MAX = 256, 8_192
+CACHED_STATEMENTS_MAX = 256
+CACHED_CHARACTERS_MAX = 8_192
 """How many statements have their classification cached, and the longest such statement. Programs repeat their
 statements, and classifying an ORM's query can take as long as the driver takes to run it.
 """
@@ -90,49 +92,26 @@ _CALL = re.compile(r"\b(\w++)\s*+\(")
 _WRITING_VERB = re.compile(r"\b(?: INSERT | (?<!FOR\s)(?<!KEY\s)UPDATE | DELETE | MERGE | INTO )\b", _FLAGS)
 _OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b.*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
 """The body of a trigger or a function has statements of its own, and then an END that commits nothing."""
+_PLAIN_WRITE = re.compile(r"\s*+(?: INSERT | UPDATE | DELETE | REPLACE )\b", _FLAGS)
+"""Spares the lexer the statements that may hold megabytes of values."""
 
 
-class _Syntax:
-    """The patterns of one dialect. In `kinds`, a tilde stands for the space between two words."""
-
-    def __init__(self, comment: str, quoted: str, commit: str, kinds: str) -> None:
-        gap = rf"(?:\s|{comment})"
-        blank = rf"(?:{gap}|;)*+"
-        first_words = rf"""{blank} (?:
-            (?: (?P<SAVEPOINT> SAVEPOINT )
-              | (?P<RELEASE> RELEASE(?:~SAVEPOINT\b)? )
-              | (?P<ROLLBACK_TO> ROLLBACK(?:~(?:WORK|TRANSACTION))?~TO(?:~SAVEPOINT\b)? )
-            )\b {gap}*+ (?: ["'`\[](?P<quoted>[^"'`\]]+). | (?P<name>[\w$]+) )
-          | (?: (?P<COMMIT> {commit} ) | (?P<ROLLBACK> ROLLBACK | ABORT ) )\b (?!~PREPARED\b)
-          | (?: {kinds} | (?P<READ> {_READS} ) )\b )"""
-        self.first_words = re.compile(first_words.replace("~", f"{gap}++"), _FLAGS)
-        self.blank = re.compile(blank, _FLAGS)
-        self.tokens = {
-            escapes: re.compile(rf"""{quoted} | {strings} | {comment} | [;'"]""", _FLAGS)
-            for escapes, strings in (
-                (False, r"""'[^']*+' | "[^"]*+" """),
-                (True, r"""'(?:[^'\\]++|\\.)*+' | "(?:[^"\\]++|\\.)*+" """),
-            )
-        }
-        """Patterns for semicolons, and for the strings, quoted names and comments that may contain a semicolon.
-
-        The key is whether a backslash escapes the next character of a string.
-        """
+def _first_words(commit: str, kinds: str) -> re.Pattern[str]:
+    """Return a dialect's pattern for a statement without comments. A tilde stands for the space between two words."""
+    pattern = rf"""[\s;]*+ (?:
+        (?: (?P<SAVEPOINT> SAVEPOINT )
+          | (?P<RELEASE> RELEASE(?:~SAVEPOINT\b)? )
+          | (?P<ROLLBACK_TO> ROLLBACK(?:~(?:WORK|TRANSACTION))?~TO(?:~SAVEPOINT\b)? )
+        )\b \s*+ (?: ["'`\[](?P<quoted>[^"'`\]]+). | (?P<name>[\w$]+) )
+      | (?: (?P<COMMIT> {commit} ) | (?P<ROLLBACK> ROLLBACK | ABORT ) )\b (?!~PREPARED\b)
+      | (?: {kinds} | (?P<READ> {_READS} ) )\b )"""
+    return re.compile(pattern.replace("~", r"\s++"), _FLAGS)
 
 
-# An unterminated comment matches up to the end of the text. Otherwise the search would run to the end again for every
-# further comment opener, which takes quadratic time.
-_COMMENT = r"/\*.*?(?:\*/|\Z)|--[^\n]*+"
-_SYNTAX = {
-    "postgresql": _Syntax(
-        _COMMENT,
-        r"(?<=\bE)'(?:[^'\\]|\\.|'')*+' | (?<![\w$])(\$(?:[^\W\d]\w*)?\$).*?(?:\1|\Z)",
-        "COMMIT | END",
-        "(?P<IMPLICIT_COMMIT> PREPARE~TRANSACTION )",
-    ),
-    "sqlite": _Syntax(_COMMENT, "`[^`]*+`", "COMMIT | END", "(?P<BEGIN> BEGIN )"),
-    # The server runs what stands in /*! ... */.
-    "mysql": _Syntax(r"/\*M?!\d*+|\*/|/\*.*?(?:\*/|\Z)|(?:--(?=\s)|\#)[^\n]*+", "`[^`]*+`", "COMMIT", _MYSQL_KINDS),
+_FIRST_WORDS = {
+    "postgresql": _first_words("COMMIT | END", "(?P<IMPLICIT_COMMIT> PREPARE~TRANSACTION )"),
+    "mysql": _first_words("COMMIT", _MYSQL_KINDS),
+    "sqlite": _first_words("COMMIT | END", "(?P<BEGIN> BEGIN )"),
 }
 BACKSLASH_ESCAPES = {
     "postgresql": "SELECT CAST(current_setting('standard_conforming_strings') = 'off' AS integer)",
@@ -157,7 +136,8 @@ def readings(dialect: str, sql: object) -> dict[bool, list[Part]]:
     text = sql.decode(errors="surrogateescape") if isinstance(sql, bytes | bytearray) else sql
     if not isinstance(text, str):
         text = UNKNOWN_WRITE
-    usual, found = dialect == "mysql", dict[bool, list[Part]]()
+    usual = lexer.escapes_by_default(dialect)
+    found: dict[bool, list[Part]] = {}
     if ";" in text:
         for escapes in (usual, not usual) if "\\" in text and dialect in BACKSLASH_ESCAPES else (usual,):
             parts = _split(dialect, text, escapes)
@@ -171,15 +151,9 @@ def ending_in(parts: list[Part]) -> str:
     return next((each.name for each in parts if each.kind in ENDINGS), "")
 
 
-def code_of(dialect: str, text: str) -> str:
-    """Return a text without its strings and comments, and with the word "quoted" for each quoted name."""
-    tokens = _SYNTAX[dialect].tokens[dialect == "mysql"]
-    return tokens.sub(lambda token: " quoted" if token[0][0] in '"`' else " ", text)
-
-
 def _kind_of_query(dialect: str, query: str, first_word: str) -> Kind:
     """Classify a statement that begins like a read. SQLite's functions cannot write."""
-    code = code_of(dialect, query).lower()
+    code = lexer.code_of(dialect, query).lower()
     if _WRITING_VERB.search(code):
         # Elsewhere the word may be a function's name, or belong to MySQL's SELECT ... INTO @variable.
         return Kind.WRITE if first_word.upper() == "WITH" else Kind.MAY_WRITE
@@ -190,24 +164,34 @@ def _controls(parts: list[Part]) -> list[Part]:
     return [each for each in parts if each.name]
 
 
+def _boundaries(dialect: str, text: str, escapes: bool) -> list[int]:
+    """Return where each statement begins, and where the last one ends. An empty statement joins its neighbour."""
+    boundaries = [0]
+    start = 0
+    for token in lexer.tokens(dialect, text, "[;'\"]", escapes=escapes):
+        if token.text == ";":
+            if not _is_blank(dialect, text[start : token.start]):
+                boundaries.append(token.end)
+            start = token.end
+        elif token.kind == lexer.CODE:
+            return []
+    if len(boundaries) > 1 and _is_blank(dialect, text[start:]):
+        boundaries.pop()
+    return [*boundaries, len(text)]
+
+
+def _is_blank(dialect: str, text: str) -> bool:
+    return not text or lexer.code_start(dialect, text) == len(text)
+
+
 def _split(dialect: str, text: str, escapes: bool) -> list[Part]:
     """Split a text into statements. Return an empty list if a string literal is unterminated."""
-    syntax, ends, previous = _SYNTAX[dialect], [0], 0
-    for token in syntax.tokens[escapes].finditer(text):
-        if token[0] in {"'", '"'}:
-            return []
-        if token[0] == ";":
-            if not syntax.blank.fullmatch(text, previous, token.end()):
-                ends.append(token.end())
-            previous = token.end()
-    if len(ends) > 1 and syntax.blank.fullmatch(text, ends[-1]):
-        ends.pop()
     parts: list[Part] = []
-    for start, end in itertools.pairwise([*ends, len(text)]):
+    for start, end in itertools.pairwise(_boundaries(dialect, text, escapes)):
         part = _part(dialect, text[start:end])
         if part.kind is Kind.PROCEDURE and part.name.startswith("BEGIN"):
             return [*parts, part._replace(text=text[start:])]
-        if part.name == "END" and _OPENS_BODY.search(code_of(dialect, text[:start])):
+        if part.name == "END" and _OPENS_BODY.search(lexer.code_of(dialect, text[:start])):
             part = Part(Kind.WRITE, "", part.text)
         parts.append(part)
     return parts
@@ -219,7 +203,9 @@ def _part(dialect: str, text: str) -> Part:
 
 
 def _classify(dialect: str, text: str) -> Part:
-    if (match := _SYNTAX[dialect].first_words.match(text)) is None:
+    if _PLAIN_WRITE.match(text):
+        return Part(Kind.WRITE, "", text)
+    if (match := _FIRST_WORDS[dialect].match(lexer.without_comments(dialect, text))) is None:
         return Part(Kind.MAY_WRITE if text == UNKNOWN_CALL else Kind.WRITE, "", text)
     if match["READ"]:
         return Part(_kind_of_query(dialect, text, match["READ"]), "", text)

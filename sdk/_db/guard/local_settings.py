@@ -11,13 +11,14 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from tallymq._base.flows import Flow
-from tallymq._db.guard.control import LEADING_BLANKS, Part, code_of
+from tallymq._db.guard.control import Part
 from tallymq._db.guard.savepoints import Savepoints
+from tallymq._db.lexer import code_of, code_start
 from tallymq._db.steps import Statement, text
 
 _FLAGS = re.IGNORECASE | re.VERBOSE | re.DOTALL
 _SET = re.compile(
-    rf"""{LEADING_BLANKS} (?: SET\s+(?P<local>LOCAL\s+)? | RESET\s+ ) (?:SESSION\s+)?
+    r"""(?: SET\s+(?P<local>LOCAL\s+)? | RESET\s+ ) (?:SESSION\s+)?
     (?!TRANSACTION\b|CONSTRAINTS\b) (?P<name>[\w."]+)""",
     _FLAGS,
 )
@@ -70,7 +71,7 @@ class LocalSettings:
         has_call = any("set_config" in each.lower() for each in texts)
         only_sets = True
         for part, sql in zip(parts, _with_parameters(texts, parameters) if has_call else texts, strict=True):
-            if setting := _SET.match(sql):
+            if setting := _SET.match(sql, code_start("postgresql", sql)):
                 name = setting["name"].replace('"', "").lower()
                 yield from self._note_change(_SETTING_NAMES.get(name, name), is_local=bool(setting["local"]))
             elif has_call and "set_config" in code_of("postgresql", sql).lower():
