@@ -1,6 +1,6 @@
 """Parse values as people write them, for the client, the command line, the settings and the console.
 
-docs/values.md lists the forms. This module uses only the standard library.
+docs/values.md lists the forms. This module needs only the standard library.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ import re
 import time
 from collections.abc import Mapping
 from datetime import datetime, timedelta
+
+from tallymq.proto import timestamps
 
 DURATION_MS_MAX = 36_525 * 86_400_000
 SIZE_BYTES_MAX = 2**63 - 1
@@ -40,7 +42,6 @@ _CAPITAL_M = re.compile(r"[\d\s]M(?![A-Za-z])")
 _UNIX_SECONDS = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)")
 _UNIX_MS = re.compile(r"@?([0-9]{13})")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
-_ZONE = re.compile(r" ?(?:(?:utc|gmt|z)|(?:utc|gmt)?([+-][0-9:]{2,5}))\Z")
 
 
 class ParseError(ValueError):
@@ -153,24 +154,19 @@ def _unix_ms(text: str) -> float | None:
         return time.time() * 1_000
     if text in ("today", "yesterday"):
         day = datetime.now().astimezone().date() - timedelta(days=text == "yesterday")
-        return _iso_ms(day.isoformat())
+        return _local_ms(day.isoformat())
     if match := _UNIX_SECONDS.fullmatch(text):
         return float(match[1]) * 1_000
     if match := _UNIX_MS.fullmatch(text):
         return int(match[1])
     if _DATE.match(text):
-        return _iso_ms(text)
+        return _local_ms(text)
     ago_ms = _total(text.removeprefix("-").removesuffix("ago"), _UNITS_MS)
     return None if ago_ms is None else time.time() * 1_000 - ago_ms
 
 
-def _iso_ms(text: str) -> float | None:
-    date, rest = text[:10], _ZONE.sub(lambda zone: zone[1] or "+00:00", text[10:])
-    zone_only = not rest or rest[0] in "+-"
-    # fromisoformat needs a two-digit hour, and would read a zone right after the date as a time of day.
-    clock = f"00:00{rest}" if zone_only else re.sub(r"\A([0-9]):", r"0\1:", rest[1:])
+def _local_ms(text: str) -> float | None:
     try:
-        found = datetime.fromisoformat(f"{date}T{clock}")
-        return found.timestamp() * 1_000 if zone_only or rest[0] in "t _" else None
+        return timestamps.to_datetime(text).timestamp() * 1_000
     except (ValueError, OverflowError):
         return None

@@ -97,6 +97,7 @@ def sink(
     :@id, :@key, :@tag, :@topic, :@time, :@headers.NAME, :@body and :@bytes.
     """
     from tallymq._db.urls import is_url
+    from tallymq.proto.timestamps import zone_named
     from tallymq.relay.database import Database
     from tallymq.sink.drivers import driver_of, without_driver
     from tallymq.sink.fields import key_of
@@ -104,7 +105,6 @@ def sink(
     from tallymq.sink.readings import ValueOptions
     from tallymq.sink.running import check, log_risks, run_sink
     from tallymq.sink.targets import Statements, Table
-    from tallymq.sink.times import zone_named
 
     urls = urls or [os.environ.get(URL_VARIABLE, "")]
     if len(urls) > 1 or not is_url(urls[0]) or is_url(topic):

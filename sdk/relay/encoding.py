@@ -12,6 +12,7 @@ import msgspec
 
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, numbered, outgoing
 from tallymq.exceptions import TallyError
+from tallymq.proto import timestamps
 from tallymq.proto.headers import RESERVED_HEADERS
 from tallymq.proto.refusals import Error
 from tallymq.relay.identity import Numbering
@@ -82,7 +83,7 @@ def _encode(values: Mapping[str, bytes], number: str, *, with_id: bool) -> Outgo
 
 
 def time_of(value: str) -> datetime | None:
-    """Parse a Unix time in seconds or milliseconds, a Julian day, or ISO 8601, by default in UTC; or return None."""
+    """Parse a Unix time in seconds or milliseconds, a Julian day, or a date, by default in UTC; or return None."""
     try:
         if basic := _BASIC_DATE.fullmatch(value):
             value = f"{basic[1]}T{basic[2] or '00'}"
@@ -93,8 +94,7 @@ def time_of(value: str) -> datetime | None:
             # Numbers such as 0 mean "now". A larger number below UNIX_S_MIN is refused: it may be a delay, or a date in
             # some other form.
             return None if 1 < seconds < UNIX_S_MIN else datetime.fromtimestamp(seconds, UTC)
-        time = datetime.fromisoformat(value)
-        return (time if time.tzinfo else time.replace(tzinfo=UTC)).astimezone(UTC)
+        return timestamps.of_column(value).astimezone(UTC)
     except (ValueError, OverflowError, OSError):
         return None
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
 from decimal import Decimal
-from typing import NamedTuple
-from zoneinfo import ZoneInfo
 
+from tallymq.proto import timestamps
+from tallymq.proto.timestamps import CLOCK, FLAGS, ZONE, Timestamp, clock_seconds, in_zone, zone_of
 from tallymq.sink import readings
 from tallymq.sink.column_types import MOMENTS, Unfit, ZoneUse
 from tallymq.sink.conversions import as_text
@@ -15,44 +15,19 @@ from tallymq.sink.readings import Reader
 
 UNIT_DIGITS = {"s": 0, "ms": 3, "us": 6, "ns": 9}
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_FLAGS = re.ASCII | re.IGNORECASE | re.VERBOSE
-_MONTHS = "january february march april may june july august september october november december"
-_MONTH_NUMBERS = {name: n for n, month in enumerate(_MONTHS.split(), 1) for name in (month, month[:3])} | {"sept": 9}
-_CLOCK = r"""(?P<hour>\d{1,3}) :(?P<minute>[0-5]?\d) (?: :(?P<second>[0-5]?\d|60) (?:[.,](?P<fraction>\d{1,18}))? )?
-    (?:\ ?(?P<half>[AP]M))?"""
-_COMPACT_CLOCK = r"(?P<hour>\d\d) (?P<minute>[0-5]\d) (?P<second>[0-5]\d) (?:\.(?P<fraction>\d{1,18}))? (?P<half>)"
-_OFFSET = r"(?P<sign>[-+]) (?P<hours>[01]?\d) (?: :?(?P<minutes>[0-5]\d) (?: :(?P<seconds>[0-5]\d))? )?"
-_ZONE = rf"""(?:\ ?(?: (?P<utc>Z|UTC?|GMT) | (?:GMT)?{_OFFSET} ) (?: \[[\w/+-]+\] | \ [A-Z]{{3,5}} | \ \([\w ]+\) )?
-    | \ (?P<region>[A-Z]+(?:/[\w+-]+){{1,2}}) )?"""
-"""A zone's name after an offset, as Java, Go and JavaScript write it, adds nothing to the offset."""
-_WEEKDAY = r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*,?\ )?"
-_YEAR, _DAY = r"(?P<year>\d{4})", r"(?P<day>\d\d?)"
-_AT = rf"(?: (?:T|,?\ +) {_CLOCK} )? {_ZONE}"
-_MOMENTS = [
-    re.compile(each, _FLAGS)
-    for each in (
-        rf"{_YEAR} [-/.] (?P<month>\d\d?) [-/.] {_DAY} {_AT}",
-        rf"{_YEAR} (?P<month>\d\d) (?P<day>\d\d) (?: [T ] {_COMPACT_CLOCK} )? {_ZONE}",
-        rf"{_WEEKDAY} {_DAY} [- ] (?P<month>[a-z]+) [- ] {_YEAR} {_AT}",
-        rf"{_WEEKDAY} (?P<month>[a-z]+) \ + {_DAY} ,?\  {_YEAR} {_AT}",
-        rf"{_WEEKDAY} (?P<month>[a-z]+) \ + {_DAY} \  {_CLOCK} {_ZONE} \  {_YEAR}",
-    )
-]
-"""Only forms with a year of four digits, in which the day cannot be mistaken for the month."""
 _FAR = re.compile(
     r"[-+]?infinity | (?=\d{5}|.*BC$) \d{4,7}-\d\d-\d\d (?P<clock>[T ][\d:.]+ (?P<offset>[-+][\d:]+)?)? (?:\ BC)?",
-    _FLAGS,
+    FLAGS,
 )
 """What PostgreSQL writes for a time outside the years 1 to 9999."""
 _TIME = re.compile(
-    rf"(?:\+0-0\ )? (?: (?P<days>[-+]?\d{{1,2}})\ (?P<word>days?\ )? )? (?P<clock_sign>[-+])? {_CLOCK} {_ZONE}", _FLAGS
+    rf"(?:\+0-0\ )? (?: (?P<days>[-+]?\d{{1,2}})\ (?P<word>days?\ )? )? (?P<clock_sign>[-+])? {CLOCK} {ZONE}", FLAGS
 )
 """A time of day, or a duration without months as MySQL or PostgreSQL writes it."""
 _DURATION = re.compile(
     r"(-)?P(?=.*\d) (?:(-?\d{1,9})D)? (?:T (?:(-?\d{1,9})H)? (?:(-?\d{1,9})M)? (?:(-?\d{1,12}(?:\.\d{1,9})?)S)? )?",
-    _FLAGS,
+    FLAGS,
 )
-_HOUR_ONLY = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d", re.ASCII)
 _COUNT = re.compile(r"-?\d{1,25}(?:\.\d{1,18})?", re.ASCII)
 _COMPACT = re.compile(r"([1-9]\d{3}(?:0[1-9]|1[0-2])[0-3]\d)(\d{6})?", re.ASCII)
 _DIGITS_OF_MOMENT = re.compile(r"(?:19|20)\d\d(?:[01]\d[0-3]\d{7}\.\d+|\.?[0-3]\d\d)", re.ASCII)
@@ -70,26 +45,6 @@ _NEAR_EPOCH = timedelta(days=60)
 
 class _UnknownForm(Unfit):
     """The sink cannot parse a value, but the database may."""
-
-
-class _Moment(NamedTuple):
-    time: datetime
-    """In whole seconds. It is naive if the value has no zone."""
-    fraction: str
-    """The digits after the point, which the column rounds."""
-
-    def text(self, zone: tzinfo | None = None) -> str:
-        """Return the date and the time without an offset. A time that has a zone is converted to `zone`."""
-        time = self.time.astimezone(zone) if zone and self.time.tzinfo else self.time
-        return time.replace(tzinfo=None).isoformat(" ") + _point(self.fraction)
-
-
-def zone_named(name: str) -> tzinfo | None:
-    """Return the zone of an IANA name, or None if there is none."""
-    try:
-        return UTC if name.upper() == "UTC" else ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
-        return None
 
 
 def time_text(value: object, kind: str, reader: Reader, zone_use: ZoneUse | None = None) -> str:
@@ -119,6 +74,10 @@ def _converted(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None) -
         if kind in MOMENTS:
             return _moment_text(text, kind, reader, zone_use)
         return _interval_text(text, reader) if kind == "interval" else _clock_text(text, kind, reader)
+    except timestamps.UnknownForm as error:
+        raise _UnknownForm(str(error)) from None
+    except timestamps.InvalidTime as error:
+        raise Unfit(str(error)) from None
     except (ValueError, OverflowError):
         advice = f". {_unit_advice(kind, reader)}" if reader.unit and _COUNT.fullmatch(text) else ""
         raise _UnknownForm(f"is no date of the calendar from the year 1 to 9999{advice}") from None
@@ -183,7 +142,7 @@ def _moment_text(text: str, kind: str, reader: Reader, zone_use: ZoneUse | None)
     return _text_for_use(moment, kind, reader, zone_use)
 
 
-def _text_for_use(moment: _Moment, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
+def _text_for_use(moment: Timestamp, kind: str, reader: Reader, zone_use: ZoneUse | None) -> str:
     dialect = reader.session.dialect
     if zone_use is ZoneUse.HIDDEN and not (moment.time.tzinfo or reader.options.zone or reader.session.is_utc):
         if not reader.prefers_old(readings.HIDDEN_TIME):
@@ -200,16 +159,16 @@ def _text_for_use(moment: _Moment, kind: str, reader: Reader, zone_use: ZoneUse 
     return _local_text(moment, kind, reader)
 
 
-def _instant_text(moment: _Moment, reader: Reader, *, takes_offset: bool) -> str:
+def _instant_text(moment: Timestamp, reader: Reader, *, takes_offset: bool) -> str:
     time = moment.time
     if time.tzinfo is None and not _is_in_server_zone(reader):
-        time = _in_zone(time, reader.options.zone or UTC)
+        time = in_zone(time, reader.options.zone or UTC)
     if time.tzinfo and takes_offset:
-        return _Moment(time, moment.fraction).text(UTC) + "+00:00"
-    return _Moment(reader.session.local_time(time), moment.fraction).text()
+        return Timestamp(time, moment.fraction).text(UTC) + "+00:00"
+    return Timestamp(reader.session.local_time(time), moment.fraction).text()
 
 
-def _local_text(moment: _Moment, kind: str, reader: Reader) -> str:
+def _local_text(moment: Timestamp, kind: str, reader: Reader) -> str:
     """Return the text for a date, a time of day or a timestamp, none of which has a zone."""
     session = reader.session
     part = {"date": slice(10), "time": slice(11, None)}.get(kind, slice(None))
@@ -228,7 +187,7 @@ def _local_text(moment: _Moment, kind: str, reader: Reader) -> str:
     return old if old != text and reader.prefers_old(ambiguity) else text
 
 
-def _text_through_instant(moment: _Moment, reader: Reader, zone_use: ZoneUse) -> str:
+def _text_through_instant(moment: Timestamp, reader: Reader, zone_use: ZoneUse) -> str:
     """Return the text for an instant that the statement turns into a local time again, in the server's zone."""
     time = moment.time
     if time.tzinfo:
@@ -240,7 +199,7 @@ def _text_through_instant(moment: _Moment, reader: Reader, zone_use: ZoneUse) ->
             return moment.text(UTC) + "+00:00"
         time = time.astimezone(reader.options.zone or UTC).replace(tzinfo=None)
     reader.session.check_exists(time)
-    return _Moment(time, moment.fraction).text()
+    return Timestamp(time, moment.fraction).text()
 
 
 def _unit_advice(kind: str, reader: Reader) -> str:
@@ -249,14 +208,14 @@ def _unit_advice(kind: str, reader: Reader) -> str:
     return f"The unit was {reader.unit}; for another, pass --time-unit {reader.key}=UNIT"
 
 
-def _counted_moment(count: str, kind: str, reader: Reader) -> _Moment:
+def _counted_moment(count: str, kind: str, reader: Reader) -> Timestamp:
     if kind == "date" and not reader.unit:
         raise _UnknownForm(f"{_NO_UNIT}. {_unit_advice(kind, reader)}")
     seconds, fraction = _split(_seconds(count, reader))
     if kind != "date":
-        moment = _Moment(_EPOCH + timedelta(seconds=seconds), fraction)
+        moment = Timestamp(_EPOCH + timedelta(seconds=seconds), fraction)
     elif Decimal(count) == int(Decimal(count)):
-        moment = _Moment(_EPOCH.replace(tzinfo=None) + timedelta(days=int(Decimal(count))), "")
+        moment = Timestamp(_EPOCH.replace(tzinfo=None) + timedelta(days=int(Decimal(count))), "")
     else:
         raise Unfit("is not a whole number of days")
     is_near_epoch = kind != "date" and Decimal(count) != 0 and abs(moment.time - _EPOCH) < _NEAR_EPOCH
@@ -266,24 +225,13 @@ def _counted_moment(count: str, kind: str, reader: Reader) -> _Moment:
     return moment
 
 
-def _moment(text: str, kind: str, reader: Reader) -> _Moment:
+def _moment(text: str, kind: str, reader: Reader) -> Timestamp:
     # 20270105 is too large for a number of days.
     if (compact := _COMPACT.fullmatch(text)) and (not reader.unit or (kind == "date" and not compact[2])):
         text = "T".join(filter(None, compact.groups()))
     elif _COUNT.fullmatch(text):
         return _counted_moment(text, kind, reader)
-    if _HOUR_ONLY.fullmatch(text):
-        text += ":00"
-    found = next(filter(None, (each.fullmatch(text) for each in _MOMENTS)), None)
-    if found is None:
-        raise _UnknownForm("is not a date or a time in ISO 8601")
-    month = _MONTH_NUMBERS.get(found["month"].lower()) or int(found["month"])
-    seconds = _clock_seconds(found) if found["hour"] else 0
-    if seconds > 86_400:
-        raise Unfit("has no valid time of day")
-    time = datetime(int(found["year"]), month, int(found["day"])) + timedelta(seconds=seconds)  # noqa: DTZ001 - as sent
-    zone = _zone(found)
-    return _Moment(_in_zone(time, zone) if zone else time, found["fraction"] or "")
+    return timestamps.parse(text)
 
 
 def _clock_text(text: str, kind: str, reader: Reader) -> str:
@@ -298,8 +246,9 @@ def _clock_text(text: str, kind: str, reader: Reader) -> str:
     elif found := _TIME.fullmatch(f"{text} 0:00" if text.endswith(("day", "days")) else text):
         # In standard SQL, the sign of the days also applies to a clock that has none.
         sign = found["clock_sign"] or ("-" if text.startswith("-") and not found["word"] else "")
-        rest = Decimal(f"{sign}{_clock_seconds(found)}{_point(found['fraction'])}")
-        seconds, offset = int(found["days"] or 0) * 86_400 + rest, _zone(found)
+        rest = Decimal(f"{sign}{clock_seconds(found)}{_point(found['fraction'])}")
+        seconds = int(found["days"] or 0) * 86_400 + rest
+        offset = zone_of(found)
     else:
         return _clock_of_moment(text, kind, reader)
     if kind == "timetz":
@@ -321,7 +270,7 @@ def _clock_of_moment(text: str, kind: str, reader: Reader) -> str:
         return _local_text(moment, kind, reader)
     if not moment.time.tzinfo and _is_in_server_zone(reader):
         return moment.text()
-    time = moment.time if moment.time.tzinfo else _in_zone(moment.time, reader.options.zone or UTC)
+    time = moment.time if moment.time.tzinfo else in_zone(moment.time, reader.options.zone or UTC)
     return moment.text()[11:] + time.isoformat()[19:]
 
 
@@ -366,32 +315,6 @@ def _point(fraction: str | None) -> str:
 def _clock(seconds: Decimal) -> str:
     whole, fraction = _split(abs(seconds))
     return f"{'-' * (seconds < 0)}{whole // 3600:02}:{whole // 60 % 60:02}:{whole % 60:02}{_point(fraction)}"
-
-
-def _clock_seconds(found: re.Match[str]) -> int:
-    hour = int(found["hour"])
-    if found["half"]:
-        if hour > 12:
-            raise Unfit("has no valid time of day")
-        hour = hour % 12 + 12 * (found["half"].upper() == "PM")
-    return (hour * 60 + int(found["minute"])) * 60 + int(found["second"] or 0)
-
-
-def _zone(found: re.Match[str]) -> tzinfo | None:
-    if found["region"]:
-        if zone := zone_named(found["region"]):
-            return zone
-        raise _UnknownForm("names an unknown time zone")
-    if found["sign"]:
-        offset = timedelta(**{unit: int(found[unit] or 0) for unit in ("hours", "minutes", "seconds")})
-        return timezone(-offset if found["sign"] == "-" else offset)
-    return UTC if found["utc"] else None
-
-
-def _in_zone(time: datetime, zone: tzinfo) -> datetime:
-    if time.replace(tzinfo=zone).utcoffset() != time.replace(tzinfo=zone, fold=1).utcoffset():
-        raise Unfit("has no offset, and its zone skips or repeats that time")
-    return time.replace(tzinfo=zone)
 
 
 def _fixed(zone: tzinfo) -> timedelta:

@@ -1,4 +1,4 @@
-"""The client, the command line and the settings read durations and sizes alike."""
+"""The client, the command line, the settings, the relay and the sink read values alike."""
 
 import click
 import pytest
@@ -6,10 +6,15 @@ import pytest
 from tallymq import ConfigurationError, Retry
 from tallymq.cli import values
 from tallymq.proto import parsing
+from tallymq.relay.encoding import time_of
 from tallymq.service.config.loading import load
+from tallymq.sink.readings import Reader, ValueOptions
+from tallymq.sink.session import Session
+from tallymq.sink.times import time_text
 from tallymq.types import duration_ms
 
 DURATIONS = {"500ms": 500, "1.5s": 1_500, "5 Min": 300_000, "1h30m": 5_400_000, " 1 hour 30 min ": 5_400_000}
+TEN_O_CLOCK_MS = 1_799_143_200_000
 SIZES = {"4096": 4_096, "4,096": 4_096, "512 bytes": 512, "64MiB": 2**26, "1gi": 2**30, "1.5 GB": 1_500_000_000}
 
 
@@ -23,6 +28,23 @@ def test_a_duration_means_the_same_everywhere(text: str, ms: int) -> None:
 def test_a_size_means_the_same_everywhere(text: str, size: int) -> None:
     assert values.size(text) == values.byte_rate(f"{text}/s") == size
     assert load(None, {}, {"free_bytes_min": text}).free_bytes_min == size
+
+
+@pytest.mark.parametrize(
+    "clock", [" 10:00:00 UTC", "T10:00Z", "t10:00z", " 9:00 -01", " 11:00 GMT+0100", " 11:00 +0100 CET"]
+)
+def test_a_time_means_the_same_everywhere(clock: str) -> None:
+    text = f"2027-01-05{clock}"
+    reader = Reader(ValueOptions(reading="0.4"), Session("postgresql", None))
+    assert parsing.moment(text) == TEN_O_CLOCK_MS
+    assert str(time_of(text)) == time_text(text, "instant", reader) == "2027-01-05 10:00:00+00:00"
+
+
+def test_rare_forms_of_a_time_keep_their_meaning() -> None:
+    typed = ("2027-01-05_9:00 -01", "2027-01-05 1200 UTC+02", "2027-01-05 10 utc", "2027-01-05-10:00")
+    stored = ("2027-W01-2T10", "2027-01-05/10:00", "2027-01-05+10:00", "20270105T1000")
+    assert {parsing.moment(each) for each in typed} == {TEN_O_CLOCK_MS}
+    assert {str(time_of(each)) for each in stored} == {"2027-01-05 10:00:00+00:00"}
 
 
 def test_the_smallest_and_the_largest_values() -> None:

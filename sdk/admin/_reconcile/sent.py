@@ -18,6 +18,7 @@ from tallymq._db.adapter import adapter_of, packages_of
 from tallymq._db.sources import Source
 from tallymq._db.visibility import POLICY_HINT, TRUSTS_POLICIES
 from tallymq.exceptions import ConfigurationError
+from tallymq.proto import timestamps
 
 PAGE = 5_000
 
@@ -26,7 +27,8 @@ Keys = list[tuple[bytes, int | None]]
 
 async def sent_keys(source: Source, sql: str) -> AsyncIterator[Keys]:
     """Yield pages of keys, each with its time if the query has a second column. Raises TallyError."""
-    thread, pages = DaemonThreads(1, "tallymq-sent"), _pages(source, sql)
+    thread = DaemonThreads(1, "tallymq-sent")
+    pages = _pages(source, sql)
     try:
         while (page := await asyncio.get_running_loop().run_in_executor(thread, next, pages, None)) is not None:
             yield page
@@ -85,8 +87,8 @@ def _key(value: object) -> bytes:
 def _time_ms(value: object) -> int | None:
     """Read a time column. One without a zone is UTC."""
     if isinstance(value, str):
-        with contextlib.suppress(ValueError):
-            value = datetime.fromisoformat(value)
+        with contextlib.suppress(ValueError, OverflowError):
+            value = timestamps.of_column(value)
     if isinstance(value, datetime) and value.tzinfo is None:
         value = value.replace(tzinfo=UTC)
     if value is None:

@@ -9,11 +9,11 @@ import pymysql
 import pytest
 
 from tallymq._inbox.inbox import Inbox
+from tallymq.proto.timestamps import zone_named
 from tallymq.sink.drivers import driver_of
 from tallymq.sink.handler import Sink
 from tallymq.sink.readings import ValueOptions
 from tallymq.sink.targets import Statements, Table
-from tallymq.sink.times import zone_named
 from tests.sdk.adapters import delivered, mariadb_bank, postgres_bank, sqlite_bank
 from tests.sdk.relay.conftest import Db
 from tests.support.servers import MariaDb, MySql, Postgres
