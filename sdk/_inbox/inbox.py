@@ -37,7 +37,8 @@ log = logging.getLogger("tallymq")
 
 CONFLICT_RETRIES_MAX = 10
 """Retries of a transaction that hit a serialization failure or a deadlock."""
-CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX = 0.005, 0.25
+CONFLICT_PAUSE_S_MIN = 0.005
+CONFLICT_PAUSE_S_MAX = 0.25
 
 _GROUP_CURSOR = "tallymq_group"
 _FAILED_AFTER_COMMIT = (
@@ -188,7 +189,9 @@ class Inbox:
                 yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
             return True
 
-        self._progress, self._duplicates, self._may_have_committed = None, set(), False
+        self._progress = None
+        self._duplicates = set()
+        self._may_have_committed = False
         try:
             yield from self._in_transaction(body)
         except Exception as error:
@@ -316,7 +319,8 @@ class Inbox:
 
     def _close(self) -> Flow[None]:
         if self._kept is not None:
-            (adapter, connection), self._kept = self._kept, None
+            (adapter, connection) = self._kept
+            self._kept = None
             try:
                 yield adapter.close(connection)
             except Exception as error:  # noqa: BLE001 - the connection is discarded either way
@@ -324,7 +328,8 @@ class Inbox:
 
     def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         """Insert the inbox rows and lock the keys. Return whether all are new. Raises SplitBatch, StaleAttempt."""
-        named, self._claim = rows_of(messages), InboxClaim(self._group)
+        named = rows_of(messages)
+        self._claim = InboxClaim(self._group)
         claimed = yield from self._claim.insert(dialect, named)
         first = _all_new(messages, claimed - (len(named) - len(messages)))
         if first:
@@ -369,7 +374,8 @@ class Inbox:
         adapter, connection = self._kept or (
             yield (self._source.open_async if self._is_async else self._source.open_blocking)()
         )
-        self._kept = self._published = None
+        self._kept = None
+        self._published = None
         try:
             yield adapter.begin(connection)
             self._cause.set()

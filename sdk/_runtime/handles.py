@@ -126,7 +126,8 @@ class BaseTransaction(Forkable):
         if self._was_entered:
             # The transaction still holds the messages of its first block, and would send them again.
             raise ConfigurationError("The transaction was used before.", hint="Call transaction() for each block.")
-        self._open = self._was_entered = True
+        self._open = True
+        self._was_entered = True
 
 
 class BaseHalf(Forkable):

@@ -250,7 +250,8 @@ def _presumed_database(work: UnitOfWork) -> Flow[Identity | None]:
     if work.expected is None or not work.is_stamped:
         return None
     yield OPEN
-    known, now = work.expected.identity, monotonic()
+    known = work.expected.identity
+    now = monotonic()
     if known is not None and known.key and known.dialect == work.adapter.dialect:
         if work.outbox_group or now - work.expected.confirmed_at < IDENTITY_AGE_S_MAX:
             return known

@@ -59,7 +59,9 @@ class InboxTask(Task):  # type: ignore[misc]
     acks_late = True
     reject_on_worker_lost = True
     # Older versions of Celery have only the first.
-    acks_on_failure_or_timeout = acks_on_failure = acks_on_timeout = False
+    acks_on_failure_or_timeout = False
+    acks_on_failure = False
+    acks_on_timeout = False
     _rolls_back = False
 
     @property
@@ -107,7 +109,8 @@ class InboxTask(Task):  # type: ignore[misc]
             try:
                 return self._in_transaction(database, claim, partial(self._guarded, database, call, duplicates))
             except _Repeat as repeat:
-                self._rolls_back, duplicates = True, repeat.duplicates
+                self._rolls_back = True
+                duplicates = repeat.duplicates
         raise RolledBack("it has rolled back for another duplicate key each time")
 
     def _in_transaction(
@@ -176,7 +179,9 @@ class _Claim:
     """
 
     def __init__(self, task: Task, group: str, place: Place) -> None:
-        self._task, self._group, self._place = task, group, place
+        self._task = task
+        self._group = group
+        self._place = place
         request = task.request
         self._key = self._key_of(request.id)
         if place.derived_id:
@@ -189,13 +194,15 @@ class _Claim:
         self.cause = Cause()
 
     def _key_of(self, name: str) -> str:
-        task, place = self._task, self._place
+        task = self._task
+        place = self._place
         identity = f"{task.name} {name} {task.request.get('replaced_task_nesting', 0)} {place.replay_epoch}"
         return hashlib.sha256(identity.encode()).hexdigest()[:32]
 
     def _read_repeat(self) -> tuple[Repeat, str]:
         """Return the `Repeat` and the inbox id of this delivery, or of the repair which it retries."""
-        request, own = self._task.request, self._place.repeat
+        request = self._task.request
+        own = self._place.repeat
         if any(own):
             request.headers = {**(request.headers or {}), _REPAIR: [request.id, self._place.inbox_id, *own]}
         match (request.headers or {}).get(_REPAIR):
@@ -205,18 +212,23 @@ class _Claim:
 
     def _drop_canvas(self) -> None:
         """In a repair, keep Celery from sending the rest of a canvas again. Not before the call: a retry needs it."""
-        task, request = self._task, self._task.request
+        task = self._task
+        request = self._task.request
         if self._repeat.repair_ms and (request.chain or request.callbacks or request.chord):
-            request.chain = request.callbacks = request.chord = None
+            request.chain = None
+            request.callbacks = None
+            request.chord = None
             # A late acknowledgement of this very message proves that the first run has sent it.
             if not (self._repeat.is_redriven and task.acks_late and not task.acks_on_failure_or_timeout):
                 self.cause.withhold()
 
     def run_once(self, db: object, call: Callable[[], tuple[object, Guard | None]]) -> object:
         """Return the outcome of the call, or of the earlier one that has committed."""
-        adapter, task = adapter_of(db), self._task
+        adapter = adapter_of(db)
+        task = self._task
         self.cause.set(self._group, self._origin or self._key, repeat=self._repeat)
-        is_new_message, is_new_task = self._insert(db, self._place.inbox_id), self._insert(db, self._key)
+        is_new_message = self._insert(db, self._place.inbox_id)
+        is_new_task = self._insert(db, self._key)
         if not is_new_message:
             # This may be a later copy. If its row were pruned before it, it would seem new or lost.
             time_ms = time_of(self._place)
@@ -276,7 +288,8 @@ class _Claim:
 
     def _save(self, outcome: object) -> None:
         """Keep the outcome before the commit, for the delivery after a crash. The claim keeps other deliveries out."""
-        task, request = self._task, self._task.request
+        task = self._task
+        request = self._task.request
         is_passed_on = request.chain or request.callbacks or request.chord
         if outcome is None or not self._keeps_results or (task.ignore_result and not is_passed_on):
             return

@@ -161,7 +161,8 @@ class _Written(Stored, Withdrawable):
 
         After an error that the program caught, PostgreSQL answers COMMIT with a silent rollback.
         """
-        connection, identity = self._work.connection, self._work.opened[0].id
+        connection = self._work.connection
+        identity = self._work.opened[0].id
         if connection.in_atomic_block:
             # Only tests run the callbacks before the block ends, and they expect the effect of a commit.
             return True
@@ -226,7 +227,9 @@ class Atomic(ContextDecorator):
         block = _blocks(connection).pop()
         if block.outermost:
             watcher = Watcher.of(connection)
-            ending, watcher.ending, watcher.is_in_block = watcher.ending, "", False
+            ending = watcher.ending
+            watcher.ending = ""
+            watcher.is_in_block = False
             queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
             if kind is None and ending and (queued or is_guarded()):
                 block.inner.__exit__(ConfigurationError, None, None)

@@ -48,7 +48,8 @@ class AiosqliteAdapter(Adapter):
 
     def hook(self, connection: aiosqlite.Connection, guard: Observer) -> Hooks:
         """Check the statements on their way to the connection's thread."""
-        inner, endings = patches.aiosqlite_connection(connection), guard.overrides()
+        inner = patches.aiosqlite_connection(connection)
+        endings = guard.overrides()
 
         def execute_script(plain: Callable[..., object], owner: Any, script: str) -> Flow[object]:
             cursor = (yield plain(inner.cursor)) if owner is inner else owner

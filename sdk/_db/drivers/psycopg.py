@@ -100,9 +100,8 @@ class PsycopgAdapter(Adapter):
                 guard.note(UNKNOWN_CALL if query is None else _text(plain.__self__, query))
             return plain(query)
 
-        base, cursor = (
-            (psycopg.AsyncConnection, psycopg.AsyncCursor) if self.is_async else (psycopg.Connection, psycopg.Cursor)
-        )
+        base = psycopg.AsyncConnection if self.is_async else psycopg.Connection
+        cursor = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         route(cursor, "execute", connection_of=lambda each: each.connection)
         overrides = {**guard.overrides(), **patches.psycopg_calls(command, start)}
         overrides["cursor.execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
@@ -234,7 +233,8 @@ def _query(statement: Statement) -> bytes:
     return with_style(statement.sql, "format").encode("utf-8")
 
 
-_BLOCKING, _ASYNC = PsycopgAdapter(), AsyncPsycopgAdapter()
+_BLOCKING = PsycopgAdapter()
+_ASYNC = AsyncPsycopgAdapter()
 
 
 def adapter_for(connection: object) -> Adapter:

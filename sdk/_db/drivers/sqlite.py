@@ -40,7 +40,8 @@ def is_open(connection: sqlite3.Connection) -> bool:
 def run_script(script: str, execute: Callable[[str], Any], commit: Callable[[], object]) -> Flow[None]:
     """Run a script statement by statement. As in executescript(), it commits what is outside of its own BEGIN."""
     yield commit()
-    has_begun, sql = False, ""
+    has_begun = False
+    sql = ""
     try:
         for part in parts_of("sqlite", script):
             sql += part.text
@@ -87,7 +88,8 @@ class SqliteAdapter(Adapter):
 
     def hook(self, connection: sqlite3.Connection, guard: Observer) -> Hooks:
         """Route the methods of the driver's two classes. The application keeps its authorizer and trace callback."""
-        inner, endings = unwrapped(connection), guard.overrides()
+        inner = unwrapped(connection)
+        endings = guard.overrides()
 
         def execute_script(plain: Any, script: str) -> object:
             cursor = plain.__self__
