@@ -85,6 +85,8 @@ async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
 
     async with Running(client(kit, place), kit) as tally, kit.open() as db:
         commits = [lambda: kit.run(db, "/* done */ commit;"), lambda: end(db, "commit")]
+        comment = "/* a /* b */ c */" if kit.bank.dialect == "postgresql" else "/* a /* b */"
+        commits.append(lambda: kit.run(db, f"{comment} COMMIT"))
         for commit in commits:
             await transfer(commit)
             with pytest.raises(KeyError):

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import sqlite3
+import traceback
 from contextlib import closing
 
 import aiosqlite
@@ -47,6 +48,26 @@ def test_an_interrupted_block_leaves_nothing_open(tally, place, path, count):
                     tx.publish("transfers", 1)
             assert not db.in_transaction
         assert_decided(place, path, count)
+
+
+@pytest.mark.parametrize("is_session", [False, True], ids=["connection", "session"])
+def test_an_interrupted_guard_leaves_no_hook_and_no_debit(tally, place, path, is_session):
+    engine = create_engine(f"sqlite:///{path}")
+    debit = text(DEBIT) if is_session else DEBIT
+    with closing(sessionmaker(engine)() if is_session else sqlite3.connect(path, timeout=DEADLINE_S)) as db:
+        for earlier_debits, interruption in enumerate(interruptions("stop")):
+            with interruption, tally.transaction(db) as tx:
+                db.execute(debit)
+                tx.publish("transfers", 1)
+            if all(each.name != "stop" for each in traceback.extract_tb(interruption.error.__traceback__)):
+                break
+            # A hook that stayed would swallow this commit, and an open transaction would add the block's debit.
+            db.execute(debit)
+            db.commit()
+            assert balance(path) == 999 - earlier_debits
+    engine.dispose()
+    assert earlier_debits > 0
+    assert place.messages("transfers") == []
 
 
 def test_an_interrupted_session_leaves_nothing_open(tally, place, path):
