@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import NamedTuple
 
 COMMENT = "comment"
@@ -15,7 +16,8 @@ COMMENT_OPENERS = ("--", "/*")
 """What may begin a comment in every dialect."""
 
 
-class Token(NamedTuple):
+@dataclass(slots=True)
+class Token:
     """A piece of a text of SQL. `kind` is COMMENT, STRING, QUOTED_NAME or CODE."""
 
     kind: str

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import importlib
 import inspect
+import re
 from collections.abc import AsyncIterator, Generator
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -21,6 +22,8 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.proto import timestamps
 
 PAGE = 5_000
+_LOCAL_FORM = re.compile(r"\d{4}-\d\d-\d\d(?:[Tt _]\d:|  )")
+"""Text with a one-digit hour or with further spaces is read like a `Time` argument: in local time by default."""
 
 Keys = list[tuple[bytes, int | None]]
 
@@ -86,7 +89,7 @@ def _key(value: object) -> bytes:
 
 def _time_ms(value: object) -> int | None:
     """Read a time column. One without a zone is UTC."""
-    if isinstance(value, str):
+    if isinstance(value, str) and not _LOCAL_FORM.match(value):
         with contextlib.suppress(ValueError, OverflowError):
             value = timestamps.of_column(value)
     if isinstance(value, datetime) and value.tzinfo is None:
