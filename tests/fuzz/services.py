@@ -13,12 +13,12 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import frames_pb2, relay_pb2
 from tallymq.proto.broker_logic.model import SessionOptions
-from tallymq.service.core import replica_queries
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.messaging import Messaging
+from tallymq.service.core.queries import replica_queries
 from tallymq.service.core.transactions.checks import Checks
 from tallymq.service.core.transactions.producers import OpenCheck, Producers
 from tallymq.service.core.transactions.resolution_codec import DECIDED, ResolutionRequest, request_message
@@ -114,7 +114,7 @@ class _Node:
 
     async def begin(self) -> None:
         """Start every kind of request that the peer could respond to."""
-        self.checks.relay.peer_connected(PEER)
+        self.checks.forwarder.peer_connected(PEER)
         opened = relay_pb2.Opened(session=5, producer_group=GROUP, instance=INSTANCE, checks_max=64)
         self.receive(relay_pb2.Relay(session_changes=relay_pb2.SessionChanges(opened=[opened])).SerializeToString())
         party = self.checks.producers.next_ready((GROUP, ""))
@@ -134,7 +134,7 @@ class _Node:
 
     def receive(self, message: bytes) -> None:
         """Handle a message from the peer."""
-        dispatch_peer_message(self.checks.relay, self.rpc, self.remote_shards, self.forwarded, PEER, message)
+        dispatch_peer_message(self.checks.forwarder, self.rpc, self.remote_shards, self.forwarded, PEER, message)
 
     async def end(self) -> None:
         """Wait for all work that the message triggered, then close the service."""

@@ -11,7 +11,7 @@ from aiohttp import web
 from cloudevents.core.bindings.http import HTTPMessage, from_http_event
 
 from tallymq import AsyncTally
-from tallymq.service.core.access import SYSTEM
+from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks import delivery
 from tallymq.txn.model.commands import Acknowledge, Lease, NegativeAcknowledge
@@ -32,6 +32,17 @@ def commands(hooks, kind):
 
 def attempts(receiver):
     return [each.event["tallymqattempt"] for each in receiver.requests]
+
+
+async def test_what_a_repeated_request_publishes_has_one_idempotency_key(hooks, receiver):
+    await hooks.publish("order")
+    await hooks.create()
+    await hooks.until_settled()
+    for run in range(2):
+        await hooks.publish(run, derived_from=f"{receiver.requests[0].event['tallymqcause']}:1")
+    await hooks.until_settled()
+    order, payment, copy = receiver.requests
+    assert order.id != payment.id == copy.id
 
 
 async def test_a_message_arrives_as_a_signed_cloud_event_and_is_acknowledged(hooks, receiver):
