@@ -22,7 +22,7 @@ from typing import Any
 
 from tallymq._base.records import HEADER_BYTES_MAX, HEADERS_MAX, RECORD_BYTES_MAX, Outgoing
 from tallymq._db.adapter import unscoped
-from tallymq._db.intercept import unwrapped
+from tallymq._db.guard.intercept import unwrapped
 from tallymq.proto import messaging_pb2
 from tallymq.proto.derived_ids import Derivation
 from tallymq.proto.headers import REPAIR_HELD
