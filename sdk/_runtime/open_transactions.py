@@ -14,8 +14,8 @@ from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard, guard_of
-from tallymq._db.intercept import unwrapped
-from tallymq._db.swallowed import FailedPublish
+from tallymq._db.guard.intercept import unwrapped
+from tallymq._db.guard.swallowed import FailedPublish
 from tallymq._runtime import sending
 from tallymq._runtime.flows import EngineCall
 from tallymq._runtime.runtime import Runtime
@@ -97,7 +97,7 @@ class OpenTransactions:
             yield
         except Exception as error:
             if guard := guard_of(connection):
-                guard.messages.append(FailedPublish(error))
+                guard.messages.add_failure(error)
             elif binding := self.binding_of(connection):
                 binding.add_failure(connection, FailedPublish(error))
             raise
@@ -125,7 +125,9 @@ class HandlerSender:
     def collect(self, adapter: Adapter, connection: object, guard: Guard) -> Iterator[UnitOfWork]:
         """Collect the messages that are published on a handler's connection during the `with` block."""
         work = self._transactions.new(adapter, connection)
-        work.is_of_handler, work.guard, work.outgoing = True, guard, guard.messages
+        work.is_of_handler = True
+        work.guard = guard
+        work.outgoing = guard.messages.queue
         self._transactions.add(work)
         try:
             yield work

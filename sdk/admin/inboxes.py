@@ -45,6 +45,10 @@ class Difference:
         offset: Its position there.
         time: When it became visible; for "unsent", the query's second column.
         key: The sender's key, or the message's first one. None for "lost".
+
+    Example:
+        for difference in tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db").differences:
+            print(difference.kind, difference.message_id)
     """
 
     kind: Literal["lost", "unsent", "unrecorded"]
@@ -68,6 +72,10 @@ class UncheckedRange:
             "pruned" there, or the group may have "skipped" them: by its start, a reset, an earlier filter, or the
             deletion of a dead letter. "no_inbox" is for Celery tasks that are not known to be an `InboxTask`.
             "purged" covers all offsets up to the end of the last purge. "purged_delayed" messages had no offsets.
+
+    Example:
+        for gap in tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db").unchecked:
+            print(gap.queue, gap.reason)
     """
 
     queue: int
@@ -91,6 +99,10 @@ class Reconciliation:
         pending: The topic's messages that are in doubt, delayed or held. Their keys count as unsent.
         differences: The first `limit` differences.
         unchecked: What could not be checked.
+
+    Example:
+        found = tally.admin.reconcile("bank-b", "transfers", inbox="sqlite:///b.db")
+        print(found.checked, found.lost)
     """
 
     checked: int
@@ -115,10 +127,14 @@ class InboxPruning:
 
     Attributes:
         group: The consumer group.
-        topic: The topic; None if the service does not know the group.
+        topic: The topic; None if the broker does not know the group.
         deleted: The rows that were deleted, or would be.
         before: The earliest horizon of the topic's queues. An unfinished message keeps it from advancing.
         skipped: Why it was not pruned, or not to the end; None if it was.
+
+    Example:
+        for pruning in tally.admin.prune_inbox("sqlite:///b.db", keep="30d"):
+            print(pruning.group, pruning.deleted)
     """
 
     group: str
@@ -139,6 +155,10 @@ class TablePruning:
         deleted: The rows that were deleted, or would be.
         before: As in `InboxPruning`; None for the other kinds.
         skipped: Why the rows were not pruned, or not to the end; None if they were.
+
+    Example:
+        for pruning in tally.admin.prune_tables("sqlite:///b.db", keep="30d"):
+            print(pruning.rows, pruning.deleted)
     """
 
     rows: RowKind
@@ -187,7 +207,7 @@ class InboxOperations(Caller):
             limit: How many differences the result holds, 0 to 1,000,000. The counts cover all.
             on_difference: Called with each difference, whatever the limit.
             progress: Called with the offsets that were read, and their total.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             The differences, and the ranges that could not be checked.
@@ -238,13 +258,13 @@ class InboxOperations(Caller):
             group: Only this consumer group. By default, all that have rows.
             topic: Only this topic. By default, all that each group reads.
             dry_run: Only count the rows.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             One item for each group and topic.
 
         Raises:
-            UnknownGroup: The service has no such group.
+            UnknownGroup: The broker has no such group.
             UnknownTopic: There is no such topic.
 
         Example:
@@ -337,7 +357,7 @@ async def _prune_inbox(
         except UnknownGroup:
             if group:
                 raise
-            done.append(InboxPruning(group=name, topic=None, skipped="the service has no such group"))
+            done.append(InboxPruning(group=name, topic=None, skipped="the broker has no such group"))
             continue
         topics = sorted({queue.topic for queue in queues if topic in (None, queue.topic)})
         done += [await _prune(call, inbox, name, each, keep_ms, dry_run=dry_run) for each in topics]

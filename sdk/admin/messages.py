@@ -32,6 +32,11 @@ class Page(list[Item]):
 
     Attributes:
         next: Pass it as `after` to get the next page. None on the last page.
+
+    Example:
+        page = tally.admin.list_delayed_messages("reminders")
+        if page.next is not None:
+            page = tally.admin.list_delayed_messages("reminders", after=page.next)
     """
 
     def __init__(self, items: Iterable[Item], next_place: bytes) -> None:
@@ -47,6 +52,10 @@ class DelayedMessage:
         id: The message id, as `cancel()` takes it.
         queue: The queue within the topic.
         deliver_at: When it becomes visible.
+
+    Example:
+        for delayed in tally.admin.list_delayed_messages("reminders"):
+            print(delayed.id, delayed.deliver_at)
     """
 
     id: str
@@ -65,7 +74,11 @@ class DeadLetter:
         reason: What the last consumer gave as the reason.
         time: When it became a dead letter.
         overtaken: Whether the group has handled a later message of its key, or will get one before a redrive. The
-            redrive could then overwrite newer data. "unknown" if the service cannot tell.
+            redrive could then overwrite newer data. "unknown" if the broker cannot tell.
+
+    Example:
+        for letter in tally.admin.list_dead_letters("bank-b", "transfers"):
+            print(letter.message.id, letter.reason)
     """
 
     message: Message
@@ -83,8 +96,12 @@ class RedriveCount(int):
     Attributes:
         overtaken: How many were overtaken.
         overtaken_ids: The message ids of the first 10,000 of them.
-        maybe_overtaken: For how many the service could not tell.
+        maybe_overtaken: For how many the broker could not tell.
         maybe_overtaken_ids: The message ids of the first 10,000 of them. A server before 0.4.0 names none.
+
+    Example:
+        count = tally.admin.redrive_dead_letters("bank-b", "transfers")
+        print(count.overtaken_ids)
     """
 
     overtaken: int = 0
@@ -105,6 +122,10 @@ class DeadLetterPosition:
         reason: What the last consumer gave as the reason.
         time: When it became a dead letter.
         overtaken: As in `DeadLetter`. It is "unknown" if the node that answers has no current replica of the queue.
+
+    Example:
+        for position in tally.admin.locate_dead_letters("bank-b", "transfers").dead_letters:
+            print(position.queue, position.offset)
     """
 
     topic: str
@@ -123,6 +144,10 @@ class DeadLetterPositions:
     Attributes:
         dead_letters: By queue and offset.
         missing_shards: Shards that are left out, because they have no leader now.
+
+    Example:
+        found = tally.admin.locate_dead_letters("bank-b", "transfers")
+        print(found.dead_letters, found.missing_shards)
     """
 
     dead_letters: tuple[DeadLetterPosition, ...]
@@ -136,6 +161,10 @@ class DeadLetterTrim:
     Attributes:
         deleted: How many it deleted.
         left: How many the group still has there.
+
+    Example:
+        trim = tally.admin.trim_dead_letters("bank-b", "transfers", 0, until="7d ago")
+        print(trim.deleted, trim.left)
     """
 
     deleted: int
@@ -216,7 +245,7 @@ class MessageOperations(Caller):
             reason: Only those whose reason contains this text.
             limit: The page size, 1 to 1,000.
             after: The `next` of the previous page.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             A page of dead letters, by queue and offset. The last page may be empty.
@@ -262,10 +291,10 @@ class MessageOperations(Caller):
             message_id: Only the message with this id.
             reason: Only those whose reason contains this text.
             rate: The most messages per second. By default there is no limit.
-            skip_overtaken: Leave out those that are overtaken, or for which the service cannot tell. They stay dead
+            skip_overtaken: Leave out those that are overtaken, or for which the broker cannot tell. They stay dead
                 letters.
             dry_run: Only count them.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             How many were redriven, or would be: an `int` whose attributes tell which were overtaken.
@@ -315,7 +344,7 @@ class MessageOperations(Caller):
             reason: Only those whose reason contains this text.
             rate: The most messages per second. By default there is no limit.
             dry_run: Only count them.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             How many were deleted, or would be.
@@ -374,7 +403,7 @@ class MessageOperations(Caller):
             queue: The queue.
             until: Keep those that became dead letters later.
             progress: Called on the client's event loop with the counts so far.
-            timeout_s: Overrides the client's timeout, for each call to the service.
+            timeout_s: Overrides the client's timeout, for each call to the broker.
 
         Returns:
             How many were deleted, and how many are left.

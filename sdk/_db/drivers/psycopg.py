@@ -14,9 +14,9 @@ from psycopg.pq import TransactionStatus
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.control import UNKNOWN_CALL
 from tallymq._db.guard import Guard, Hooks, Observer
-from tallymq._db.intercept import intercept, route, unwrapped
+from tallymq._db.guard.control import UNKNOWN_CALL
+from tallymq._db.guard.intercept import intercept, route, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("psycopg")
@@ -100,9 +100,8 @@ class PsycopgAdapter(Adapter):
                 guard.note(UNKNOWN_CALL if query is None else _text(plain.__self__, query))
             return plain(query)
 
-        base, cursor = (
-            (psycopg.AsyncConnection, psycopg.AsyncCursor) if self.is_async else (psycopg.Connection, psycopg.Cursor)
-        )
+        base = psycopg.AsyncConnection if self.is_async else psycopg.Connection
+        cursor = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
         route(cursor, "execute", connection_of=lambda each: each.connection)
         overrides = {**guard.overrides(), **patches.psycopg_calls(command, start)}
         overrides["cursor.execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
@@ -181,26 +180,26 @@ def _transaction(guard: Guard, plain: Any, *arguments: object, **named: object) 
     Right after a commit, psycopg's block would be a transaction of its own and not a savepoint. In that case the end of
     the block counts as a commit too.
     """
-    was_idle = guard.is_idle
+    was_idle = guard.history.is_idle
     try:
         with plain(*arguments, **named) as block:
             yield block
     finally:
-        guard.is_idle = was_idle
+        guard.history.is_idle = was_idle
     if was_idle:
-        guard.run(guard.commit())
+        guard.run(guard.transaction.commit())
 
 
 @contextlib.asynccontextmanager
 async def _transaction_async(guard: Guard, plain: Any, *arguments: object, **named: object) -> AsyncIterator[object]:
-    was_idle = guard.is_idle
+    was_idle = guard.history.is_idle
     try:
         async with plain(*arguments, **named) as block:
             yield block
     finally:
-        guard.is_idle = was_idle
+        guard.history.is_idle = was_idle
     if was_idle:
-        await guard.run(guard.commit())
+        await guard.run(guard.transaction.commit())
 
 
 def _begin_statement(connection: Blocking | Async) -> str:
@@ -234,7 +233,8 @@ def _query(statement: Statement) -> bytes:
     return with_style(statement.sql, "format").encode("utf-8")
 
 
-_BLOCKING, _ASYNC = PsycopgAdapter(), AsyncPsycopgAdapter()
+_BLOCKING = PsycopgAdapter()
+_ASYNC = AsyncPsycopgAdapter()
 
 
 def adapter_for(connection: object) -> Adapter:
