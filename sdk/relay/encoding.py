@@ -13,6 +13,7 @@ import msgspec
 from tallymq._base.records import RECORD_BYTES_MAX, Outgoing, numbered, outgoing
 from tallymq._inbox.causes import with_derived_id
 from tallymq.exceptions import TallyError
+from tallymq.proto import timestamps
 from tallymq.proto.derived_ids import REPEATED, derivation_of
 from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, derived_id
 from tallymq.proto.messaging_pb2 import Record
@@ -106,7 +107,7 @@ def _derived(message: Outgoing, derived_from: str, earlier_ids: set[str]) -> Out
 
 
 def time_of(value: str) -> datetime | None:
-    """Parse a Unix time in seconds or milliseconds, a Julian day, or ISO 8601, by default in UTC; or return None."""
+    """Parse a Unix time in seconds or milliseconds, a Julian day, or a date, by default in UTC; or return None."""
     try:
         if basic := _BASIC_DATE.fullmatch(value):
             value = f"{basic[1]}T{basic[2] or '00'}"
@@ -117,8 +118,7 @@ def time_of(value: str) -> datetime | None:
             # Numbers such as 0 mean "now". A larger number below UNIX_S_MIN is refused: it may be a delay, or a date in
             # some other form.
             return None if 1 < seconds < UNIX_S_MIN else datetime.fromtimestamp(seconds, UTC)
-        time = datetime.fromisoformat(value)
-        return (time if time.tzinfo else time.replace(tzinfo=UTC)).astimezone(UTC)
+        return timestamps.of_column(value).astimezone(UTC)
     except (ValueError, OverflowError, OSError):
         return None
 
