@@ -16,6 +16,7 @@ import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Transaction;
+import tallymq.internal.tables.SqlErrors;
 
 /**
  * The client for programs on plain JDBC. Build one for each database, and share it between threads.
@@ -55,13 +56,17 @@ public final class TallyClient implements Tally, AutoCloseable {
     /**
      * Runs work in a new transaction, in which this thread may publish. Any exception rolls the transaction back.
      *
-     * @throws SQLException from the work or from COMMIT. If COMMIT's reply was lost, the transaction may have
-     *     committed; its messages are then sent too.
+     * @throws SQLException from the work, from COMMIT, or for a deadlock or serialization failure in a publish. If
+     *     COMMIT's reply was lost, the transaction may have committed; its messages are then sent too.
      * @throws TallyException if this thread is in a transaction already, or if the work has caught a failure that
      *     rules out the commit
      */
     public <E extends Exception> void transact(Work<E> work) throws E, SQLException {
-        transactions.<E>run(transaction -> work.run(transaction.connection()));
+        try {
+            transactions.<E>run(transaction -> work.run(transaction.connection()));
+        } catch (TallyException error) {
+            throw SqlErrors.conflictIn(error).orElseThrow(() -> error);
+        }
     }
 
     @Override
@@ -172,7 +177,7 @@ public final class TallyClient implements Tally, AutoCloseable {
             return this;
         }
 
-        /** Sets how long {@link TallyClient#close} waits before it aborts handlers. The default is 20 seconds. */
+        /** Sets how long {@link TallyClient#close} waits for handlers and decisions. The default is 20 seconds. */
         public Builder shutdownTimeout(Duration shutdownTimeout) {
             this.shutdownTimeout = shutdownTimeout;
             return this;

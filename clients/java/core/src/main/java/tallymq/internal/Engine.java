@@ -1,10 +1,8 @@
 package tallymq.internal;
 
 import java.sql.SQLException;
-import java.time.Duration;
 import java.util.Map;
 import java.util.concurrent.ExecutorService;
-import java.util.concurrent.atomic.AtomicBoolean;
 import javax.sql.DataSource;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
@@ -25,15 +23,12 @@ import tallymq.internal.tables.SqlErrors;
 
 /** A client without its source of transactions, which {@link tallymq.TallyClient} or the starter adds. */
 public final class Engine implements AutoCloseable {
-    private static final Duration LAST_DECISIONS = Duration.ofSeconds(5);
-
     private final Settings settings;
     private final Broker broker;
     private final Problems problems = new Problems();
     private final Sender sender;
     private final Receiver receiver;
     private final ExecutorService lateStart = Threads.daemons("start", 1);
-    private final AtomicBoolean closing = new AtomicBoolean();
     private volatile boolean acceptsMessages = true;
 
     /** Verifies the database and the broker, and starts to answer checks. */
@@ -78,8 +73,8 @@ public final class Engine implements AutoCloseable {
         }
     }
 
-    public void listen(Listener listener) {
-        if (closing.get()) {
+    public synchronized void listen(Listener listener) {
+        if (!acceptsMessages) {
             throw new TallyException("The client is closed.");
         }
         receiver.listen(listener);
@@ -95,15 +90,21 @@ public final class Engine implements AutoCloseable {
     }
 
     @Override
-    public void close() {
-        if (closing.getAndSet(true)) {
+    public synchronized void close() {
+        if (!acceptsMessages) {
             return;
         }
+        // An interrupt is often the reason for closing, and must not discard the last decisions.
+        boolean wasInterrupted = Thread.interrupted();
+        Deadline deadline = Deadline.after(settings.shutdownTimeout());
         lateStart.shutdownNow();
         receiver.stop(); // The last handlers may still publish.
         acceptsMessages = false;
-        sender.close(Deadline.after(LAST_DECISIONS));
+        sender.close(deadline);
         broker.close();
+        if (wasInterrupted) {
+            Thread.currentThread().interrupt();
+        }
     }
 
     private void declareTopics() {

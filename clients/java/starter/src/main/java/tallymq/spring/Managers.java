@@ -73,6 +73,10 @@ final class Managers {
         TransactionStatus status = manager.getTransaction(definition);
         try {
             work.run();
+            if (isJpa(manager)) {
+                // The commit's own flush follows the inbox's last check, which would miss an error caught in it.
+                status.flush();
+            }
         } catch (Throwable error) {
             try {
                 manager.rollback(status);

@@ -9,6 +9,7 @@ import java.util.function.Consumer;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import org.springframework.core.PriorityOrdered;
+import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionExecution;
@@ -17,6 +18,7 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
+import tallymq.internal.tables.SqlErrors;
 
 /** One Spring transaction. As a synchronization, it is suspended and resumed with that transaction. */
 final class OpenTransaction implements TransactionSynchronization, PriorityOrdered {
@@ -106,6 +108,10 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
         } catch (RuntimeException | Error error) {
             if (isCommitting) {
                 preventCommit(own.connection(), error);
+            }
+            if (error instanceof TallyException && SqlErrors.isConflict(error)) {
+                // As from the application's own statements, so that its retry policy applies.
+                throw new CannotAcquireLockException("The publish has met a concurrent transaction.", error);
             }
             throw error;
         }

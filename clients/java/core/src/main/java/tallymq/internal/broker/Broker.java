@@ -20,7 +20,9 @@ import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
+import java.util.function.Supplier;
 import tallymq.TallyException;
+import tallymq.internal.common.Causes;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
@@ -118,9 +120,37 @@ public final class Broker implements AutoCloseable {
         var headers = new Metadata();
         headers.put(FORWARD, "leader");
         if (settings.token() != null) {
-            headers.put(AUTHORIZATION, "Bearer " + settings.token().get().strip());
+            headers.put(AUTHORIZATION, "Bearer " + readToken(settings.token()));
         }
         return ClientInterceptors.intercept(node.channel(), MetadataUtils.newAttachHeadersInterceptor(headers));
+    }
+
+    private static String readToken(Supplier<String> supplier) {
+        String token;
+        try {
+            token = supplier.get().strip();
+        } catch (RuntimeException | Error error) {
+            throw new TokenException(error);
+        }
+        // gRPC would drop such a header, and log its bytes.
+        if (!token.chars().allMatch(character -> character >= ' ' && character <= '~')) {
+            throw new TallyException("The token has a line break, or another character that is not printable ASCII.");
+        }
+        return token;
+    }
+
+    /** An outage of the source of tokens, which is no fault of a node or a message. */
+    private static final class TokenException extends TallyException {
+        private static final long serialVersionUID = 1;
+
+        TokenException(Throwable cause) {
+            super("The supplier of the token has failed: " + Causes.describe(cause), cause);
+        }
+
+        @Override
+        public boolean isRetryable() {
+            return true;
+        }
     }
 
     /** A unary call and its retries. */
@@ -148,8 +178,9 @@ public final class Broker implements AutoCloseable {
                 var reply = ClientCalls.futureUnaryCall(withHeaders(node).newCall(method, options), request);
                 result.whenComplete((value, error) -> reply.cancel(true));
                 reply.addListener(() -> finish(node, reply, retries), Runnable::run);
-            } catch (RuntimeException fromTheTokenSupplier) {
-                result.completeExceptionally(nodes.failed(node, fromTheTokenSupplier));
+            } catch (RuntimeException | Error error) {
+                // On the timer's thread, it would end the renewal of leases, or leave the caller waiting for ever.
+                result.completeExceptionally(error);
             }
         }
 

@@ -41,6 +41,7 @@ final class Applier {
     private final ScheduledExecutorService watchdog = Threads.daemons("watchdog", 1);
     private final Set<Attempt> running = ConcurrentHashMap.newKeySet();
     private final Map<String, Integer> lossesById = new ConcurrentHashMap<>();
+    private volatile boolean stopped;
 
     Applier(Listener listener, Database database, Inbox inbox, Problems problems) {
         this.listener = listener;
@@ -65,8 +66,9 @@ final class Applier {
         return outcome;
     }
 
-    /** Aborts the handlers that are still running. */
+    /** Aborts the handlers that are still running, and begins no others. */
     void stop() {
+        stopped = true;
         running.forEach(attempt -> watchdog.execute(() -> attempt.abort(Attempt.Abort.SHUTDOWN)));
         watchdog.shutdown();
     }
@@ -77,6 +79,9 @@ final class Applier {
         Throwable failure;
         running.add(attempt);
         try {
+            if (stopped) {
+                return new Outcome.Outage(new TallyException("The listener has stopped."));
+            }
             listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
             return new Outcome.Applied();
         } catch (Throwable error) {
@@ -119,9 +124,10 @@ final class Applier {
         attempt.stage = Attempt.Stage.RETURNED;
     }
 
-    private void limitTime(Attempt attempt, Transaction transaction) {
+    private void limitTime(Attempt attempt, Transaction transaction) throws SQLException {
         long timeoutMs = listener.options().timeout().toMillis();
         if (timeoutMs > 0) {
+            database.in(transaction).limitStatements(timeoutMs);
             var alarm = watchdog.schedule(() -> attempt.abort(Attempt.Abort.TIMEOUT), timeoutMs, TimeUnit.MILLISECONDS);
             transaction.whenEnded(() -> alarm.cancel(false));
         }
@@ -150,7 +156,10 @@ final class Applier {
         // An error that the handler itself throws may concern another database.
         boolean isLost = attempt.hasLostConnection
                 || (attempt.stage != Attempt.Stage.HANDLING && SqlErrors.isLostConnection(error));
-        boolean isFree = attempt.hasMissedBroker() || (isLost && !isVerdict(error) && isFreeLoss(message));
+        // A publish may also have failed in another transaction of the handler, as with REQUIRES_NEW.
+        boolean hasMissedBroker = attempt.hasMissedBroker()
+                || (!isVerdict(error) && Causes.of(error, TallyException.class).anyMatch(TallyException::isRetryable));
+        boolean isFree = hasMissedBroker || (isLost && !isVerdict(error) && isFreeLoss(message));
         return isFree ? new Outcome.Outage(error) : new Outcome.Failed(error);
     }
 

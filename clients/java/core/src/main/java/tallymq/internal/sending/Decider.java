@@ -1,6 +1,7 @@
 package tallymq.internal.sending;
 
 import java.util.ArrayList;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.BlockingQueue;
@@ -18,35 +19,38 @@ import tallymq.v1.EndTransactionRequest;
 
 /** Resolves half messages in batches on one thread, and sends the decisions. A check repeats whatever it drops. */
 final class Decider {
-    private static final int WAITING_MAX = 20_000;
     private static final int CALLS_MAX = 128;
     /** A batch costs a commit in the database and in the broker, so the busier a sender, the longer it gathers. */
     private static final long PAUSE_MS_EACH = 8;
 
     private static final long PAUSE_MS_MAX = 40;
+    private static final long BACKOFF_MS_MAX = 1000;
 
     private final Broker broker;
     private final Resolver resolver;
     private final MarkerCleaner cleaner;
     private final Problems problems;
+    private final String activity;
     private final ExecutorService thread;
     private final BlockingQueue<Half> waiting = new LinkedBlockingQueue<>();
     /** The ids that wait or are being resolved. */
     private final Set<String> unresolved = ConcurrentHashMap.newKeySet();
 
     private final Semaphore calls = new Semaphore(CALLS_MAX);
+    private int failures;
 
     Decider(String name, Broker broker, Resolver resolver, MarkerCleaner cleaner, Problems problems) {
         this.broker = broker;
         this.resolver = resolver;
         this.cleaner = cleaner;
         this.problems = problems;
+        this.activity = "Reading markers for " + name;
         this.thread = Threads.daemons(name, 1);
         thread.execute(this::run);
     }
 
     void submit(Half half) {
-        if (unresolved.size() < WAITING_MAX && unresolved.add(half.id())) {
+        if (unresolved.size() < Sender.HALVES_MAX && unresolved.add(half.id())) {
             waiting.add(half);
         }
     }
@@ -73,17 +77,26 @@ final class Decider {
         }
     }
 
-    /** A second try gets past a stale connection, sooner than a check would. */
-    private void resolve(List<Half> batch) {
-        for (int tries = 0; tries < 2 && !thread.isShutdown(); tries++) {
-            try {
-                resolver.resolve(batch, this::send);
-                break;
-            } catch (RuntimeException | Error error) {
-                problems.warn("Reading markers", error);
+    /** What a failure leaves undecided is queued again, because the next check may be minutes away. */
+    private void resolve(List<Half> batch) throws InterruptedException {
+        var undecided = new LinkedHashSet<>(batch);
+        try {
+            resolver.resolve(batch, (half, commit) -> {
+                send(half, commit);
+                undecided.remove(half);
+                unresolved.remove(half.id());
+            });
+            undecided.forEach(half -> unresolved.remove(half.id()));
+            failures = 0;
+            problems.clear(activity);
+        } catch (RuntimeException | Error error) {
+            waiting.addAll(undecided);
+            // The first failure may be only a stale connection.
+            if (failures > 0 && !thread.isShutdown()) {
+                problems.report(activity, error);
             }
+            Thread.sleep(Threads.backoffMs(failures++, BACKOFF_MS_MAX));
         }
-        batch.forEach(half -> unresolved.remove(half.id()));
     }
 
     private void send(Half half, boolean commit) {

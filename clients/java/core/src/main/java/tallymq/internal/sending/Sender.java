@@ -1,5 +1,6 @@
 package tallymq.internal.sending;
 
+import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Set;
@@ -25,7 +26,10 @@ import tallymq.internal.tables.SqlErrors;
  * through savepoints, caught errors and lost replies. So only the marker decides, never the reported outcome.
  */
 public final class Sender {
-    private static final int OPEN_MAX = 100_000;
+    /** The most half messages in open transactions, and the most that wait for each decider. */
+    static final int HALVES_MAX = 100_000;
+
+    private static final Duration LAST_CALLS = Duration.ofSeconds(5);
 
     private final boolean relay;
     private final Database database;
@@ -68,8 +72,8 @@ public final class Sender {
             new RelayTable(sql).insert(encoded, derivedFrom);
             return;
         }
-        if (open.size() >= OPEN_MAX) {
-            throw new TallyException("The open transactions have " + OPEN_MAX + " messages. Commit more often.");
+        if (open.size() >= HALVES_MAX) {
+            throw new TallyException("The open transactions have " + HALVES_MAX + " messages. Commit more often.");
         }
         checks.notePrepare();
         Half half = preparer.prepare(encoded, derivedFrom, home.idOf(sql));
@@ -85,14 +89,21 @@ public final class Sender {
         }
     }
 
-    /** Sends the remaining decisions until the deadline. Checks decide the rest. */
+    /** Sends the remaining decisions until the deadline, but for at least a few seconds. Checks decide the rest. */
     public void close(Deadline deadline) {
         checks.stop();
-        Threads.await(() -> open.isEmpty() && ended.isIdle() && checked.isIdle() && preparer.isIdle(), deadline);
+        Deadline soon = Deadline.after(LAST_CALLS);
+        Threads.await(() -> open.isEmpty() && ended.isIdle() && checked.isIdle() && preparer.isIdle(), soon);
+        if (!Threads.await(ended::isIdle, deadline) || !open.isEmpty()) {
+            Problems.LOG.log(
+                    Level.WARNING,
+                    "The client has closed with undecided messages. They wait until a process of this service answers "
+                            + "their checks. A longer shutdown-timeout gives decisions more time.");
+        }
         ended.stop();
         checked.stop();
         Future<?> deletion = upkeep.executor().submit(cleaner::deleteConfirmed);
-        Threads.await(deletion::isDone, deadline);
+        Threads.await(deletion::isDone, soon);
         upkeep.stop();
     }
 

@@ -17,7 +17,10 @@ public record KeyLocks(Sql sql, String group, String topic) {
 
     /** Locks a key and records a token. Returns false if a later delivery of the key has been handled. */
     public boolean lock(String keyHash, long queue, long token) throws SQLException {
-        raise(keyHash, queue, token);
+        List<Sql.Row> own = raise(keyHash, queue, token);
+        if (sql.isPostgres() && own.get(0).text(1).equals("serializable")) {
+            return Math.max(own.get(0).number(0), watermarkAtSerializable(queue)) <= token;
+        }
         // FOR UPDATE bypasses an old snapshot. A lock on the watermark would serialize all handlers of the queue.
         String query = "SELECT token, (SELECT token FROM tallymq_turn WHERE " + OWN + " AND turn = ?) "
                 + "FROM tallymq_turn WHERE " + OWN + " AND turn = ? FOR UPDATE";
@@ -49,16 +52,30 @@ public record KeyLocks(Sql sql, String group, String topic) {
         return page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1).text(0);
     }
 
-    private void raise(String name, long queue, long token) throws SQLException {
+    /** A SELECT's predicate lock would make handlers of unrelated keys abort one another. An upsert takes none. */
+    private long watermarkAtSerializable(long queue) throws SQLException {
+        sql.execute("SAVEPOINT tallymq_watermark");
+        long watermark = raise(WATERMARK + queue, queue, 0).get(0).number(0);
+        sql.execute("ROLLBACK TO SAVEPOINT tallymq_watermark; RELEASE SAVEPOINT tallymq_watermark");
+        return watermark;
+    }
+
+    /** Stores a token unless the row has a higher one. Only PostgreSQL returns the row's token and the isolation. */
+    private List<Sql.Row> raise(String name, long queue, long token) throws SQLException {
         String onPostgres = """
                 ON CONFLICT (consumer_group, topic, turn) DO UPDATE
-                SET token = excluded.token, changed_ms = excluded.changed_ms
-                WHERE excluded.token > tallymq_turn.token""";
+                SET token = GREATEST(tallymq_turn.token, excluded.token), changed_ms =
+                  CASE WHEN excluded.token > tallymq_turn.token THEN excluded.changed_ms ELSE tallymq_turn.changed_ms END
+                RETURNING token, current_setting('transaction_isolation')""";
         String onMySql = """
                 ON DUPLICATE KEY UPDATE changed_ms = IF(VALUES(token) > token, VALUES(changed_ms), changed_ms),
                   token = GREATEST(token, VALUES(token))""";
         String insert = "INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms) "
                 + "VALUES (?, ?, ?, ?, ?, " + sql.clock() + ") ";
-        sql.update(insert + (sql.isPostgres() ? onPostgres : onMySql), group, topic, name, queue, token);
+        if (sql.isPostgres()) {
+            return sql.rows(insert + onPostgres, group, topic, name, queue, token);
+        }
+        sql.update(insert + onMySql, group, topic, name, queue, token);
+        return List.of();
     }
 }

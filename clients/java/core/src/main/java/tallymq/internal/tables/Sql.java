@@ -55,6 +55,16 @@ public record Sql(Connection connection, boolean isPostgres) {
         }
     }
 
+    /** Limits the transaction's statements. PostgreSQL runs on, and keeps the locks, after a connection is aborted. */
+    public void limitStatements(long timeoutMs) throws SQLException {
+        if (isPostgres) {
+            String query = """
+                    SELECT set_config('statement_timeout', ?::text, true)
+                    WHERE EXTRACT(EPOCH FROM current_setting('statement_timeout')::interval) * 1000 NOT BETWEEN 1 AND ?""";
+            rows(query, timeoutMs, timeoutMs);
+        }
+    }
+
     void execute(String text) throws SQLException {
         try (var statement = connection.createStatement()) {
             statement.execute(text);

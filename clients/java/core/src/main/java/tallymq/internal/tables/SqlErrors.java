@@ -1,6 +1,7 @@
 package tallymq.internal.tables;
 
 import java.sql.SQLException;
+import java.util.Optional;
 import tallymq.TallyException;
 import tallymq.internal.common.Causes;
 
@@ -11,6 +12,13 @@ public final class SqlErrors {
     /** Returns whether a concurrent transaction made this one fail, so that running it again may succeed. */
     public static boolean isConflict(Throwable error) {
         return has(error, "40001|40P01|1020|1213");
+    }
+
+    /** Returns the driver's own report of a conflict, which is what an application's retry loop looks for. */
+    public static Optional<SQLException> conflictIn(Throwable error) {
+        return Causes.of(error, SQLException.class)
+                .filter(SqlErrors::isConflict)
+                .findFirst();
     }
 
     public static boolean isLocked(Throwable error) {

@@ -12,7 +12,12 @@ public final class TransactionScope implements AutoCloseable {
     public TransactionScope(Connection connection) throws SQLException {
         this.connection = connection;
         this.autoCommit = connection.getAutoCommit();
-        connection.setAutoCommit(false);
+        if (autoCommit) {
+            connection.setAutoCommit(false);
+        } else {
+            // The pool's test query or initial SQL may have begun a transaction, with its isolation and snapshot.
+            connection.commit();
+        }
     }
 
     public void commit() throws SQLException {

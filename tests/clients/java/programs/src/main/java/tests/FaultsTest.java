@@ -1,0 +1,309 @@
+package tests;
+
+import static java.nio.charset.StandardCharsets.UTF_8;
+import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
+
+import com.zaxxer.hikari.HikariDataSource;
+import jakarta.persistence.EntityManager;
+import jakarta.persistence.PersistenceContext;
+import java.sql.Connection;
+import java.sql.SQLException;
+import java.time.Duration;
+import java.util.Map;
+import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.Test;
+import org.springframework.dao.ConcurrencyFailureException;
+import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.DelegatingDataSource;
+import programs.Note;
+import programs.Services;
+import tallymq.Delivery;
+import tallymq.Subscription;
+import tallymq.TallyClient;
+import tallymq.spring.TallyListener;
+
+/** Conflicts, unusual pools, outages and shutdowns. No check comes, so the sender alone must decide. */
+class FaultsTest {
+    @AutoClose
+    private final Pool pool = new Pool();
+
+    private final BlockingQueue<Object> seen = new LinkedBlockingQueue<>();
+
+    /** A real pool that runs a hook on each connection that it lends. */
+    static class Pool extends DelegatingDataSource implements AutoCloseable {
+        final HikariDataSource real = Services.pool(App.URL, 6);
+        volatile TallyClient.Work<SQLException> hook = connection -> {};
+
+        Pool() {
+            setTargetDataSource(real);
+        }
+
+        @Override
+        public Connection getConnection() throws SQLException {
+            Connection connection = real.getConnection();
+            try {
+                hook.run(connection);
+                return connection;
+            } catch (SQLException error) {
+                connection.close();
+                throw error;
+            }
+        }
+
+        void goDown() {
+            hook = connection -> {
+                throw new SQLException("the database is down", "08001");
+            };
+        }
+
+        void recover() {
+            hook = connection -> {};
+        }
+
+        @Override
+        public void close() {
+            real.close();
+        }
+    }
+
+    @Test
+    void unreadableMarkersAreReportedAndReadLater() throws Exception {
+        try (App app = new App(pool, false).start(App.Collector.class)) {
+            app.transactions().executeWithoutResult(status -> {
+                app.tally().publish(app.message("A"));
+                pool.goDown();
+            });
+            App.await("bad health", () -> app.health().contains("Reading markers"));
+            pool.recover();
+            assertThat(app.drain()).isEqualTo("A");
+            assertThat(app.health()).doesNotContain("Reading markers");
+        }
+    }
+
+    @Test
+    void anInterruptedThreadsCloseSendsTheLastDecisions() throws Exception {
+        try (App app = new App().start(App.Collector.class)) {
+            try (TallyClient client = builder(app).build()) {
+                client.transact(connection -> client.publish(app.message("A")));
+                Thread.currentThread().interrupt();
+            }
+            assertThat(Thread.interrupted()).isTrue();
+            assertThat(app.drain()).isEqualTo("A");
+        }
+    }
+
+    @Test
+    void everyCloseWaitsForDecisionsUntilTheShutdownTimeout() throws Exception {
+        try (App app = new App().start(App.Collector.class);
+                TallyClient client = builder(app).shutdownTimeout(Duration.ofMinutes(2)).build()) {
+            client.transact(connection -> {
+                client.publish(app.message("A"));
+                pool.goDown();
+            });
+            var closed = new CompletableFuture<Boolean>();
+            Runnable close = () -> {
+                client.close();
+                closed.complete(true);
+            };
+            new Thread(close).start();
+            new Thread(close).start();
+            assertThat(closed).failsWithin(Duration.ofSeconds(6));
+            pool.recover();
+            assertThat(app.drain()).isEqualTo("A");
+        }
+    }
+
+    @Test
+    void aConflictIsNotRetriedAfterTheClose() throws Exception {
+        var closed = new CompletableFuture<Boolean>();
+        try (App app = new App().start()) {
+            Thread worker;
+            try (TallyClient client = builder(app).shutdownTimeout(Duration.ZERO).build()) {
+                client.listen(Subscription.to(app.name), (connection, delivery) -> {
+                    Thread own = Thread.currentThread();
+                    pool.hook = next -> {
+                        if (Thread.currentThread() == own) {
+                            pool.recover();
+                            seen.add(own);
+                            closed.join();
+                        }
+                    };
+                    throw new SQLException("could not serialize", "40001");
+                });
+                app.send(app.message("A"));
+                worker = (Thread) App.take(seen);
+            }
+            closed.complete(true);
+            App.await("the worker's end", () -> !worker.isAlive());
+            assertThat(seen).isEmpty();
+        }
+    }
+
+    @Test
+    void aPoolMayLendAConnectionInsideItsTestQuerysTransaction() throws Exception {
+        pool.real.setAutoCommit(false);
+        pool.real.setTransactionIsolation("TRANSACTION_REPEATABLE_READ");
+        pool.hook = connection -> execute(connection, "SELECT 1 FROM tallymq_txn");
+        try (App app = new App().start(App.Collector.class);
+                TallyClient client = builder(app).build()) {
+            client.transact(connection -> client.publish(app.message("A")));
+            assertThat(app.drain()).isEqualTo("A");
+        }
+    }
+
+    @Test
+    void aSerializableClaimTakesNoPredicateLockAndObeysTheWatermark() throws Exception {
+        assumeTrue(App.ON_POSTGRES);
+        pool.real.setTransactionIsolation("TRANSACTION_SERIALIZABLE");
+        String locks = "SELECT COUNT(*) FROM pg_locks WHERE mode = 'SIReadLock' AND relation::regclass::text ~ '_turn'";
+        try (App app = new App().start();
+                TallyClient client = builder(app).build()) {
+            app.db.update(
+                    "INSERT INTO tallymq_turn SELECT ?, ?, 'queue ' || n, n, 1e18, 0 FROM generate_series(0, 3) AS n",
+                    app.name,
+                    app.name);
+            client.listen(Subscription.to(app.name), (connection, delivery) -> {
+                seen.add(delivery.attempt());
+                seen.add(app.db.queryForObject(locks, Integer.class));
+            });
+            app.send(app.message("A"));
+            String rows = "SELECT 1 FROM tallymq_turn WHERE topic = ?";
+            App.await("the first attempt", () -> app.db.queryForList(rows, app.name).size() > 4);
+            app.db.update("DELETE FROM tallymq_turn WHERE topic = ?", app.name);
+            assertThat(App.take(seen)).as("the attempt").isNotEqualTo(1);
+            assertThat(App.take(seen)).as("the predicate locks").isEqualTo(0);
+        }
+    }
+
+    @Test
+    void aConflictInAPublishLooksLikeOneInTheApplicationsStatements() {
+        assumeTrue(App.ON_POSTGRES);
+        pool.real.setTransactionIsolation("TRANSACTION_SERIALIZABLE");
+        try (App app = new App(pool, false).start();
+                TallyClient client = builder(app).build()) {
+            app.db.execute("CREATE TABLE " + app.name + " (n BIGINT)");
+            Throwable plain = catchThrowable(() -> client.transact(connection -> {
+                loseWriteSkew(connection, app.name);
+                client.publish(app.message("A"));
+            }));
+            assertThat(plain).isInstanceOf(SQLException.class).hasMessageContaining("could not serialize");
+            Throwable spring = catchThrowable(() -> app.transactions().executeWithoutResult(status -> {
+                App.unchecked(() -> loseWriteSkew(DataSourceUtils.getConnection(pool), app.name));
+                app.tally().publish(app.message("A"));
+            }));
+            assertThat(spring).isInstanceOf(ConcurrencyFailureException.class);
+        }
+    }
+
+    @Test
+    void aTimeoutEndsARunningStatementAndFreesItsKey() throws Exception {
+        try (App app = new App().start();
+                TallyClient client = builder(app).build()) {
+            client.listen(Subscription.to(app.name).timeout(Duration.ofSeconds(1)), (connection, delivery) -> {
+                if (delivery.attempt() == 1) {
+                    execute(connection, App.ON_POSTGRES ? "SELECT pg_sleep(600)" : "SELECT SLEEP(600)");
+                }
+                seen.add(delivery.attempt());
+            });
+            app.send(app.message("A"));
+            assertThat(App.take(seen)).isEqualTo(2);
+        }
+    }
+
+    @Test
+    void aHandlerSeesOnlyHeadersThatItMayPublishAgain() throws Exception {
+        try (App app = new App().start();
+                App next = new App().start(App.Collector.class);
+                TallyClient client = builder(app).build()) {
+            var forwarded = next.message("A".getBytes(UTF_8)).withHeader("tenant", "7");
+            client.listen(Subscription.to(app.name), (connection, delivery) -> client.publish(forwarded));
+            app.send(app.message("A"));
+            assertThat(next.next().headers()).isEqualTo(Map.of("tenant", "7"));
+        }
+    }
+
+    @Test
+    void aBadTokenIsNamedButNotShown() {
+        try (App app = new App().start()) {
+            assertThatThrownBy(() -> builder(app).token(() -> "top\nsecret").build().close())
+                    .hasMessageContaining("The token has a line break")
+                    .hasMessageNotContaining("secret");
+            assertThatThrownBy(builder(app).token(() -> null)::build).hasMessageContaining("supplier of the token");
+        }
+    }
+
+    @Test
+    void anOutageInAnotherTransactionOfTheHandlerUsesNoAttempt() throws Exception {
+        var isDown = new AtomicBoolean(true);
+        try (App app = new App().start();
+                TallyClient client = builder(app).build();
+                TallyClient other = builder(app).failFast(false).token(FaultsTest::missingToken).build()) {
+            client.listen(Subscription.to(app.name), (connection, delivery) -> {
+                if (isDown.getAndSet(false)) {
+                    other.transact(second -> other.publish(app.message("B")));
+                }
+                seen.add(delivery.attempt());
+            });
+            app.send(app.message("A"));
+            assertThat(App.take(seen)).isEqualTo(1);
+        }
+    }
+
+    static class Swallowing extends ListenerTest.Recording {
+        @PersistenceContext
+        EntityManager entities;
+
+        @TallyListener(topic = "${topic}")
+        void receive(Delivery delivery) {
+            var note = new Note();
+            note.label = delivery.topic();
+            if (delivery.attempt() == 1) {
+                note.afterInsert = () -> catchThrowable(() -> db.execute("SELECT * FROM missing"));
+            }
+            entities.persist(note);
+        }
+    }
+
+    @Test
+    void anErrorThatAnEntityListenerCatchesLosesNoMessage() throws Exception {
+        try (App app = new App(pool, true).start(ListenerTest.Calls.class, Swallowing.class)) {
+            app.db.execute("CREATE TABLE IF NOT EXISTS note (label VARCHAR(10) PRIMARY KEY)");
+            app.send(app.message("A"));
+            String query = "SELECT 1 FROM note WHERE label = ?";
+            App.await("the note", () -> !app.db.queryForList(query, app.name).isEmpty());
+        }
+    }
+
+    private TallyClient.Builder builder(App app) {
+        return TallyClient.builder(app.name, pool)
+                .nodes(App.NODES)
+                .timeout(Duration.ofMinutes(1))
+                .checkAfter(Duration.ofHours(1));
+    }
+
+    /** Dooms a serializable transaction, so that its next write fails. */
+    private void loseWriteSkew(Connection loser, String table) throws SQLException {
+        String skew = "INSERT INTO " + table + " SELECT COUNT(*) FROM " + table;
+        execute(loser, skew);
+        try (Connection winner = pool.getConnection()) {
+            execute(winner, skew);
+        }
+    }
+
+    private static String missingToken() {
+        throw new NoClassDefFoundError("the vault's client");
+    }
+
+    private static void execute(Connection connection, String sql) throws SQLException {
+        try (var statement = connection.createStatement()) {
+            statement.execute(sql);
+        }
+    }
+}
