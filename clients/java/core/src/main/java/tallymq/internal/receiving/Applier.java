@@ -1,5 +1,6 @@
 package tallymq.internal.receiving;
 
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLTimeoutException;
@@ -30,9 +31,11 @@ final class Applier {
     private static final int FREE_LOSSES_MAX = 4;
 
     private static final int LOSSES_KEPT_MAX = 10_000;
+    private static final int SLOW_AFTER_LEASES = 4;
     private static final int PING_S = 5;
-    private static final String PARTLY_APPLIED = "The handler committed a part of its work, with the inbox row. "
-            + "Complete the work by hand, because the inbox skips a redrive.";
+    private static final String PARTLY_APPLIED = "The inbox row of a failed attempt has committed. "
+            + "Unless the lease had passed to another consumer, the handler committed a part of its work. "
+            + "Then complete the work by hand, because the inbox skips a redrive.";
 
     private final Listener listener;
     private final Database database;
@@ -66,6 +69,14 @@ final class Applier {
         return outcome;
     }
 
+    /** Renewals would hide a handler that hangs, or whose connection has died in silence. */
+    void warnOfSlowHandlers() {
+        String event = "A handler of " + listener.options().name() + " is slow or stuck, and holds back its message";
+        running.stream()
+                .filter(Attempt::isSlow)
+                .forEach(attempt -> problems.logRarely(Level.WARNING, event, attempt.toString()));
+    }
+
     /** Aborts the handlers that are still running, and begins no others. */
     void stop() {
         stopped = true;
@@ -74,7 +85,7 @@ final class Applier {
     }
 
     private Outcome applyOnce(Received message) {
-        var attempt = new Attempt();
+        var attempt = new Attempt(message, listener.options().lease().multipliedBy(SLOW_AFTER_LEASES));
         Deadline snapshotExpiry = Deadline.after(Horizons.CACHED);
         Throwable failure;
         running.add(attempt);

@@ -2,8 +2,10 @@ package tallymq.internal.receiving;
 
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
+import java.time.Duration;
 import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
+import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Transaction;
 
@@ -26,9 +28,20 @@ final class Attempt {
     boolean hasLostConnection;
 
     private final Thread thread = Thread.currentThread();
+    private final Received message;
+    private final Deadline slowAt;
     private @Nullable Transaction transaction;
     private boolean hasEnded;
     private Abort abort = Abort.NONE;
+
+    Attempt(Received message, Duration slowAfter) {
+        this.message = message;
+        this.slowAt = Deadline.after(slowAfter);
+    }
+
+    boolean isSlow() {
+        return slowAt.hasPassed();
+    }
 
     synchronized void begin(Transaction begun) throws SQLException {
         if (abort != Abort.NONE) {
@@ -68,5 +81,10 @@ final class Attempt {
         return transaction != null
                 && transaction.failedPublish() instanceof TallyException error
                 && error.isRetryable();
+    }
+
+    @Override
+    public String toString() {
+        return message + ", on the thread " + thread.getName();
     }
 }

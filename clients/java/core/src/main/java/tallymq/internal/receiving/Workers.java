@@ -49,6 +49,7 @@ final class Workers {
         Runnable renew = () -> {
             leases.release(backlog.removeSurplus());
             leases.renew();
+            applier.warnOfSlowHandlers();
         };
         renewals = timer.scheduleWithFixedDelay(renew, intervalMs, intervalMs, TimeUnit.MILLISECONDS);
     }
