@@ -104,7 +104,8 @@ class FaultsTest {
     @Test
     void everyCloseWaitsForDecisionsUntilTheShutdownTimeout() throws Exception {
         try (App app = new App().start(App.Collector.class);
-                TallyClient client = builder(app).shutdownTimeout(Duration.ofMinutes(2)).build()) {
+                TallyClient client =
+                        builder(app).shutdownTimeout(Duration.ofMinutes(2)).build()) {
             client.transact(connection -> {
                 client.publish(app.message("A"));
                 pool.goDown();
@@ -127,7 +128,8 @@ class FaultsTest {
         var closed = new CompletableFuture<Boolean>();
         try (App app = new App().start()) {
             Thread worker;
-            try (TallyClient client = builder(app).shutdownTimeout(Duration.ZERO).build()) {
+            try (TallyClient client =
+                    builder(app).shutdownTimeout(Duration.ZERO).build()) {
                 client.listen(Subscription.to(app.name), (connection, delivery) -> {
                     Thread own = Thread.currentThread();
                     pool.hook = next -> {
@@ -177,7 +179,9 @@ class FaultsTest {
             });
             app.send(app.message("A"));
             String rows = "SELECT 1 FROM tallymq_turn WHERE topic = ?";
-            App.await("the first attempt", () -> app.db.queryForList(rows, app.name).size() > 4);
+            App.await(
+                    "the first attempt",
+                    () -> app.db.queryForList(rows, app.name).size() > 4);
             app.db.update("DELETE FROM tallymq_turn WHERE topic = ?", app.name);
             assertThat(App.take(seen)).as("the attempt").isNotEqualTo(1);
             assertThat(App.take(seen)).as("the predicate locks").isEqualTo(0);
@@ -249,7 +253,8 @@ class FaultsTest {
     @Test
     void aBadTokenIsNamedButNotShown() {
         try (App app = new App().start()) {
-            assertThatThrownBy(() -> builder(app).token(() -> "top\nsecret").build().close())
+            assertThatThrownBy(() ->
+                            builder(app).token(() -> "top\nsecret").build().close())
                     .hasMessageContaining("The token has a line break")
                     .hasMessageNotContaining("secret");
             assertThatThrownBy(builder(app).token(() -> null)::build).hasMessageContaining("supplier of the token");
@@ -261,7 +266,10 @@ class FaultsTest {
         var isDown = new AtomicBoolean(true);
         try (App app = new App().start();
                 TallyClient client = builder(app).build();
-                TallyClient other = builder(app).failFast(false).token(FaultsTest::missingToken).build()) {
+                TallyClient other = builder(app)
+                        .failFast(false)
+                        .token(FaultsTest::missingToken)
+                        .build()) {
             client.listen(Subscription.to(app.name), (connection, delivery) -> {
                 if (isDown.getAndSet(false)) {
                     other.transact(second -> other.publish(app.message("B")));
