@@ -13,7 +13,7 @@ import tallymq.TallyClient;
 import tools.jackson.databind.json.JsonMapper;
 
 /** The application's own mapper: Jackson 3 under Boot 4, or Jackson 2 under Boot 3. */
-record Json(TallyClient.JsonWriter writer, Reader reader) {
+record Json(TallyClient.JsonWriter writer, Reader reader, Class<? extends Exception> definitionError) {
     interface Reader {
         @Nullable
         Object read(byte[] body, Type type) throws IOException;
@@ -31,6 +31,17 @@ record Json(TallyClient.JsonWriter writer, Reader reader) {
         return json.isPresent() ? json.get() : Jackson3.create();
     }
 
+    /** Returns why no body can be read as a type, such as a missing constructor. Jackson tells that only in a read. */
+    @Nullable
+    String findDefect(Type type) {
+        try {
+            reader.read(new byte[] {'{', '}'}, type);
+            return null;
+        } catch (IOException | RuntimeException error) {
+            return definitionError.isInstance(error) ? error.getMessage() : null;
+        }
+    }
+
     private static final class Jackson3 {
         static Optional<Json> find(ApplicationContext context) {
             return Optional.ofNullable(context.getBeanProvider(JsonMapper.class).getIfUnique())
@@ -43,7 +54,7 @@ record Json(TallyClient.JsonWriter writer, Reader reader) {
 
         private static Json adapt(JsonMapper mapper) {
             return new Json(
-                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)));
+                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)), tools.jackson.databind.exc.InvalidDefinitionException.class);
         }
     }
 
@@ -51,7 +62,7 @@ record Json(TallyClient.JsonWriter writer, Reader reader) {
         static Json findOrCreate(ApplicationContext context) {
             ObjectMapper mapper = context.getBeanProvider(ObjectMapper.class).getIfUnique(Jackson2::likeBoots);
             return new Json(
-                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)));
+                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)), com.fasterxml.jackson.databind.exc.InvalidDefinitionException.class);
         }
 
         private static ObjectMapper likeBoots() {

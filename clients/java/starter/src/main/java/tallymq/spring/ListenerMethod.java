@@ -12,18 +12,35 @@ import org.springframework.transaction.TransactionDefinition;
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.RejectException;
+import tallymq.TallyException;
 import tallymq.internal.common.Listener;
 
 /** A validated method with {@link TallyListener}. */
 record ListenerMethod(
-        Object bean, Method method, List<Type> parameters, Listener.Options options, TransactionDefinition definition) {
+        Object bean, Method method, List<Type> parameters, Listener.Options options, TransactionDefinition definition, boolean allowsNewTransactions) {
+    /** Not a synchronization, because Spring suspends those before it begins another transaction. */
+    private static final ThreadLocal<ListenerMethod> RUNNING = new ThreadLocal<>();
+
+    /** Fails if this thread runs a listener whose work must all commit with its inbox row. */
+    static void checkNewTransaction() {
+        ListenerMethod running = RUNNING.get();
+        if (running != null && !running.allowsNewTransactions()) {
+            throw new TallyException("The listener " + running.definition().getName()
+                    + " cannot begin a second transaction, because each attempt would commit that work again. "
+                    + "Join the listener's transaction, or set allowNewTransactions on @TallyListener.");
+        }
+    }
+
     void invoke(Delivery delivery, Json json) throws Exception {
         Object[] arguments =
                 parameters.stream().map(type -> argument(type, delivery, json)).toArray();
+        RUNNING.set(this);
         try {
             method.invoke(bean, arguments);
         } catch (InvocationTargetException wrapper) {
             ReflectionUtils.rethrowException(wrapper.getTargetException());
+        } finally {
+            RUNNING.remove();
         }
     }
 

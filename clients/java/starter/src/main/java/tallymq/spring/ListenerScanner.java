@@ -2,12 +2,13 @@ package tallymq.spring;
 
 import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
+import java.lang.reflect.Modifier;
 import java.lang.reflect.Type;
 import java.time.Duration;
 import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.List;
-import java.util.Map;
+import java.util.Objects;
 import java.util.Set;
 import java.util.stream.Stream;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
@@ -41,21 +42,17 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
 
     List<ListenerMethod> scan() {
         var found = new LinkedHashMap<String, ListenerMethod>();
-        for (String name : context.getBeanNamesForType(Object.class)) {
-            Class<?> type = AutoProxyUtils.determineTargetClass(context.getBeanFactory(), name);
-            if (type == null || ScopedProxyUtils.isScopedTarget(name)) {
-                continue;
-            }
-            annotatedMethods(type).forEach((method, annotation) -> {
-                ListenerMethod listener = describe(context.getBean(name), type, method, annotation);
-                boolean isFirst = found.put(listener.options().name(), listener) == null;
-                require(isFirst, method, "shares its topic and group with another listener; give it its own group");
-            });
+        for (BeanMethod each : BeanMethod.findAll(context, ListenerScanner::isListener)) {
+            ListenerMethod listener = describe(context.getBean(each.beanName()), each.type(), each.method());
+            boolean isFirst = found.put(listener.options().name(), listener) == null;
+            require(isFirst, each.method(), "shares its topic and group with another listener; give it its own group");
         }
         return List.copyOf(found.values());
     }
 
-    private ListenerMethod describe(Object bean, Class<?> type, Method method, TallyListener annotation) {
+    private ListenerMethod describe(Object bean, Class<?> type, Method method) {
+        TallyListener annotation =
+                Objects.requireNonNull(AnnotatedElementUtils.findMergedAnnotation(method, TallyListener.class));
         List<Type> parameters = Stream.of(method.getGenericParameterTypes())
                 .map(parameter -> GenericTypeResolver.resolveType(parameter, type))
                 .toList();
@@ -67,10 +64,18 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         boolean isAsync = AnnotatedElementUtils.hasAnnotation(method, Async.class)
                 || AnnotatedElementUtils.hasAnnotation(type, Async.class);
         require(method.getReturnType() == void.class && !isAsync, method, "must return void, and must not be @Async");
+        boolean missesTarget = AopUtils.isCglibProxy(bean) && Modifier.isFinal(method.getModifiers());
+        require(!missesTarget, method, "must not be final, because its bean has a proxy");
+        parameters.forEach(parameter -> requireReadable(method, parameter));
         Method invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
         ReflectionUtils.makeAccessible(invocable);
         TransactionDefinition definition = definition(type, method);
-        return new ListenerMethod(bean, invocable, parameters, options(annotation, definition), definition);
+        return new ListenerMethod(bean, invocable, parameters, options(annotation, definition), definition, annotation.allowNewTransactions());
+    }
+
+    private void requireReadable(Method method, Type parameter) {
+        String defect = parameter.equals(Delivery.class) ? null : Json.of(context).findDefect(parameter);
+        require(defect == null, method, "takes a payload that Jackson cannot create: " + defect);
     }
 
     private TransactionDefinition definition(Class<?> type, Method method) {
@@ -124,16 +129,8 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         return context.getEnvironment().resolveRequiredPlaceholders(text);
     }
 
-    private static Map<Method, TallyListener> annotatedMethods(Class<?> type) {
-        MethodIntrospector.MetadataLookup<TallyListener> lookup =
-                method -> AnnotatedElementUtils.findMergedAnnotation(method, TallyListener.class);
-        try {
-            return MethodIntrospector.selectMethods(type, lookup);
-        } catch (IllegalStateException missingClass) {
-            // A library's bean may have methods that name an optional dependency.
-            Problems.LOG.log(Level.INFO, "The methods of " + type + " cannot be searched for listeners.");
-            return Map.of();
-        }
+    private static boolean isListener(Method method) {
+        return AnnotatedElementUtils.hasAnnotation(method, TallyListener.class);
     }
 
     private static void require(boolean condition, Method method, String problem) {

@@ -32,6 +32,7 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     private final TransactionStatus status;
     private final List<Object> savepointsAfterFailure = new ArrayList<>();
     private @Nullable Transaction transaction;
+    private @Nullable TallyException refusal;
     private boolean isCommitting;
     private boolean hasCommitted;
 
@@ -54,7 +55,9 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
         OpenTransaction open = find(OpenTransaction.class)
                 .orElseThrow(
                         () -> new TallyException("This thread has no open transaction, so the message is not sent. "
-                                + "Publish inside a @Transactional method that is called from another bean."));
+                                + "Earlier changes may have committed without it. "
+ + "Publish inside a @Transactional method that is called from another bean. "
+ + "A @TransactionalEventListener needs the phase BEFORE_COMMIT."));
         if (open.hasCommitted) {
             throw new TallyException("The transaction has committed already, so the message is not sent. "
                     + "Publish before the commit, or in a new transaction with REQUIRES_NEW.");
@@ -89,6 +92,9 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     void confirm(TransactionExecution committing) {
         if (committing.equals(status)) {
             isCommitting = true;
+            if (refusal != null) {
+                throw new TallyException("The transaction rolls back, because a publish in it was refused.", refusal);
+            }
             if (transaction != null) {
                 transaction.confirm();
             }
@@ -97,7 +103,13 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
 
     /** Runs a publish on a pool. If the publish fails, the transaction cannot commit. */
     void publish(DataSource pool, Consumer<Transaction> publish) {
-        Transaction own = on(pool);
+        Transaction own;
+        try {
+            own = on(pool);
+        } catch (TallyException wrongDataSource) {
+            refusal = wrongDataSource;
+            throw wrongDataSource;
+        }
         try {
             own.publishing(() -> {
                 beforePublish();

@@ -40,4 +40,10 @@ public @interface TallyListener {
 
     /** The attempts before a message becomes a dead letter, by default {@code tallymq.listener.max-attempts}. */
     int maxAttempts() default 0;
+
+    /**
+     * Whether the method may begin writable transactions, with {@code REQUIRES_NEW} or another transaction manager.
+     * They commit without the inbox row, so their work must be safe to repeat, as an audit log is.
+     */
+    boolean allowNewTransactions() default false;
 }

@@ -37,6 +37,13 @@ final class TransactionTracker implements BeanPostProcessor, PriorityOrdered {
 
     private record Events(PlatformTransactionManager manager) implements TransactionExecutionListener {
         @Override
+        public void beforeBegin(TransactionExecution execution) {
+            if (!execution.isNested() && !execution.isReadOnly()) {
+                ListenerMethod.checkNewTransaction();
+            }
+        }
+
+        @Override
         public void afterBegin(TransactionExecution execution, @Nullable Throwable failure) {
             if (failure == null
                     && !execution.isNested()
