@@ -28,8 +28,8 @@ from tallymq._base.records import Outgoing, outgoing
 from tallymq._db import status, steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import guard_of
-from tallymq._db.swallowed import FailedPublish
-from tallymq._db.undone import early_end, ended_unseen, undone
+from tallymq._db.guard.swallowed import FailedPublish
+from tallymq._db.guard.undone import early_end, ended_unseen, undone
 from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
 from tallymq._runtime import immediate, sending
@@ -167,7 +167,8 @@ class _Written(Stored, Withdrawable):
 
         After an error that the program caught, PostgreSQL answers COMMIT with a silent rollback.
         """
-        connection, identity = self._work.connection, self._work.opened[0].id
+        connection = self._work.connection
+        identity = self._work.opened[0].id
         if connection.in_atomic_block:
             # Only tests run the callbacks before the block ends, and they expect the effect of a commit.
             return True
@@ -232,7 +233,9 @@ class Atomic(ContextDecorator):
         block = _blocks(connection).pop()
         if block.outermost:
             watcher = Watcher.of(connection)
-            ending, watcher.ending, watcher.is_in_block = watcher.ending, "", False
+            ending = watcher.ending
+            watcher.ending = ""
+            watcher.is_in_block = False
             queued = [each for _savepoints, each, *_ in connection.run_on_commit if isinstance(each, _Queued)]
             if kind is None and ending and (queued or is_guarded()):
                 block.inner.__exit__(ConfigurationError, None, None)
@@ -344,7 +347,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
             send_with(connection, named, timeout_s)
     except Exception as error:
         if guard := guard_of(connection):
-            guard.messages.append(FailedPublish(error))
+            guard.messages.add_failure(error)
         else:
             Watcher.of(connection)
             transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)

@@ -13,7 +13,7 @@ from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import SqliteAdapter, is_open, run_script
 from tallymq._db.guard import Hooks, Observer, checking
-from tallymq._db.intercept import intercept
+from tallymq._db.guard.intercept import intercept
 from tallymq._db.patches import aiosqlite_call as on_thread
 from tallymq._db.steps import Rows, Statement
 
@@ -48,7 +48,8 @@ class AiosqliteAdapter(Adapter):
 
     def hook(self, connection: aiosqlite.Connection, guard: Observer) -> Hooks:
         """Check the statements on their way to the connection's thread."""
-        inner, endings = patches.aiosqlite_connection(connection), guard.overrides()
+        inner = patches.aiosqlite_connection(connection)
+        endings = guard.overrides()
 
         def execute_script(plain: Callable[..., object], owner: Any, script: str) -> Flow[object]:
             cursor = (yield plain(inner.cursor)) if owner is inner else owner
