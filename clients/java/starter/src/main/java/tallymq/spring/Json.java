@@ -54,7 +54,9 @@ record Json(TallyClient.JsonWriter writer, Reader reader, Class<? extends Except
 
         private static Json adapt(JsonMapper mapper) {
             return new Json(
-                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)), tools.jackson.databind.exc.InvalidDefinitionException.class);
+                    mapper::writeValueAsBytes,
+                    (body, type) -> mapper.readValue(body, mapper.constructType(type)),
+                    tools.jackson.databind.exc.InvalidDefinitionException.class);
         }
     }
 
@@ -62,7 +64,9 @@ record Json(TallyClient.JsonWriter writer, Reader reader, Class<? extends Except
         static Json findOrCreate(ApplicationContext context) {
             ObjectMapper mapper = context.getBeanProvider(ObjectMapper.class).getIfUnique(Jackson2::likeBoots);
             return new Json(
-                    mapper::writeValueAsBytes, (body, type) -> mapper.readValue(body, mapper.constructType(type)), com.fasterxml.jackson.databind.exc.InvalidDefinitionException.class);
+                    mapper::writeValueAsBytes,
+                    (body, type) -> mapper.readValue(body, mapper.constructType(type)),
+                    com.fasterxml.jackson.databind.exc.InvalidDefinitionException.class);
         }
 
         private static ObjectMapper likeBoots() {

@@ -17,7 +17,12 @@ import tallymq.internal.common.Listener;
 
 /** A validated method with {@link TallyListener}. */
 record ListenerMethod(
-        Object bean, Method method, List<Type> parameters, Listener.Options options, TransactionDefinition definition, boolean allowsNewTransactions) {
+        Object bean,
+        Method method,
+        List<Type> parameters,
+        Listener.Options options,
+        TransactionDefinition definition,
+        boolean allowsNewTransactions) {
     /** Not a synchronization, because Spring suspends those before it begins another transaction. */
     private static final ThreadLocal<ListenerMethod> RUNNING = new ThreadLocal<>();
 

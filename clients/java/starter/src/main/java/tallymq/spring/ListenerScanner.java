@@ -1,6 +1,5 @@
 package tallymq.spring;
 
-import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.lang.reflect.Type;
@@ -11,13 +10,10 @@ import java.util.List;
 import java.util.Objects;
 import java.util.Set;
 import java.util.stream.Stream;
-import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
-import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.annotation.BeanFactoryAnnotationUtils;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.GenericTypeResolver;
-import org.springframework.core.MethodIntrospector;
 import org.springframework.core.annotation.AnnotatedElementUtils;
 import org.springframework.scheduling.annotation.Async;
 import org.springframework.transaction.TransactionDefinition;
@@ -30,7 +26,6 @@ import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.Message;
 import tallymq.internal.common.Listener;
-import tallymq.internal.common.Problems;
 import tallymq.internal.common.Require;
 
 /** Finds the listeners of all beans, including lazy ones. It refuses a method that would work outside the inbox. */
@@ -70,11 +65,18 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         Method invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
         ReflectionUtils.makeAccessible(invocable);
         TransactionDefinition definition = definition(type, method);
-        return new ListenerMethod(bean, invocable, parameters, options(annotation, definition), definition, annotation.allowNewTransactions());
+        return new ListenerMethod(
+                bean,
+                invocable,
+                parameters,
+                options(annotation, definition),
+                definition,
+                annotation.allowNewTransactions());
     }
 
     private void requireReadable(Method method, Type parameter) {
-        String defect = parameter.equals(Delivery.class) ? null : Json.of(context).findDefect(parameter);
+        String defect =
+                parameter.equals(Delivery.class) ? null : Json.of(context).findDefect(parameter);
         require(defect == null, method, "takes a payload that Jackson cannot create: " + defect);
     }
 

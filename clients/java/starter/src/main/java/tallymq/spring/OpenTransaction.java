@@ -56,8 +56,8 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
                 .orElseThrow(
                         () -> new TallyException("This thread has no open transaction, so the message is not sent. "
                                 + "Earlier changes may have committed without it. "
- + "Publish inside a @Transactional method that is called from another bean. "
- + "A @TransactionalEventListener needs the phase BEFORE_COMMIT."));
+                                + "Publish inside a @Transactional method that is called from another bean. "
+                                + "A @TransactionalEventListener needs the phase BEFORE_COMMIT."));
         if (open.hasCommitted) {
             throw new TallyException("The transaction has committed already, so the message is not sent. "
                     + "Publish before the commit, or in a new transaction with REQUIRES_NEW.");
