@@ -5,7 +5,9 @@ import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.HashSet;
+import java.util.List;
 import java.util.Set;
+import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 import org.springframework.asm.ClassReader;
 import org.springframework.asm.ClassVisitor;
@@ -20,20 +22,29 @@ import tallymq.internal.common.Problems;
  * not followed, because a proxy or a template may give them a transaction.
  */
 final class Calls extends ClassVisitor {
+    private final Class<?> type;
     private final Target start;
     private final Set<Target> targets = new HashSet<>();
+    /** Whether the code obtains another instance of its own class, as a bean does that calls its own proxy. */
+    private boolean hasOtherInstance;
 
-    private record Target(String owner, String name, String descriptor) {}
+    private record Target(String owner, String name, String descriptor) {
+        static Target of(Method method) {
+            String owner = Type.getInternalName(method.getDeclaringClass());
+            return new Target(owner, method.getName(), Type.getMethodDescriptor(method));
+        }
+    }
 
-    private Calls(Target start) {
+    private Calls(Method method) {
         super(SpringAsmInfo.ASM_VERSION);
-        this.start = start;
+        type = method.getDeclaringClass();
+        start = Target.of(method);
+        noteTypes(start.descriptor());
     }
 
     static Calls of(Method method) {
         Class<?> type = method.getDeclaringClass();
-        var start = new Target(Type.getInternalName(type), method.getName(), Type.getMethodDescriptor(method));
-        var calls = new Calls(start);
+        var calls = new Calls(method);
         try (var file = type.getResourceAsStream(ClassUtils.getClassFileName(type))) {
             var reader = new ClassReader(file);
             int known;
@@ -47,9 +58,20 @@ final class Calls extends ClassVisitor {
         return calls;
     }
 
-    boolean include(Class<?> type, String name) {
-        String owner = Type.getInternalName(type);
+    boolean include(Class<?> receiver, String name) {
+        String owner = Type.getInternalName(receiver);
         return targets.stream().anyMatch(target -> target.owner.equals(owner) && target.name.equals(name));
+    }
+
+    /** Returns the methods that are certainly called on {@code this}. */
+    List<Method> onThis() {
+        return Stream.of(type.getDeclaredMethods())
+                .filter(method -> !hasOtherInstance && targets.contains(Target.of(method)))
+                .toList();
+    }
+
+    private void noteTypes(String descriptor) {
+        hasOtherInstance |= descriptor.contains(Type.getDescriptor(type));
     }
 
     @Override
@@ -68,6 +90,17 @@ final class Calls extends ClassVisitor {
         @Override
         public void visitMethodInsn(int opcode, String owner, String name, String descriptor, boolean isInterface) {
             targets.add(new Target(owner, name, descriptor));
+            noteTypes(descriptor);
+        }
+
+        @Override
+        public void visitFieldInsn(int opcode, String owner, String name, String descriptor) {
+            noteTypes(descriptor);
+        }
+
+        @Override
+        public void visitTypeInsn(int opcode, String name) {
+            noteTypes(Type.getObjectType(name).getDescriptor());
         }
     }
 }

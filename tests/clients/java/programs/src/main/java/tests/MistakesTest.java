@@ -16,17 +16,20 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.annotation.Value;
 import org.springframework.boot.LazyInitializationBeanFactoryPostProcessor;
+import org.springframework.context.annotation.Lazy;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.scheduling.annotation.Async;
+import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.event.TransactionPhase;
 import org.springframework.transaction.event.TransactionalEventListener;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
+import org.springframework.web.bind.annotation.PostMapping;
 import programs.Services;
 import tallymq.Tally;
 import tallymq.spring.TallyListener;
@@ -59,12 +62,77 @@ class MistakesTest {
         }
     }
 
+    static class Endpoint extends Publishing {
+        @PostMapping
+        public void on() {
+            tally.publish(topic, "k", "A");
+        }
+    }
+
+    static class Job extends Publishing {
+        @Scheduled(cron = "@daily")
+        public void on() {
+            tally.publish(topic, "k", "A");
+        }
+    }
+
+    static class SelfInvoking extends Publishing {
+        public void on() {
+            pay();
+        }
+
+        @Transactional
+        public void pay() {
+            tally.publish(topic, "k", "A");
+        }
+    }
+
     @ParameterizedTest
-    @ValueSource(classes = {AfterCommit.class, InBackground.class})
-    void aPublishWhoseFailureSpringWouldOnlyLogStopsTheStart(Class<?> bean) {
+    @ValueSource(classes = {AfterCommit.class, InBackground.class, Endpoint.class, Job.class, SelfInvoking.class})
+    void aPublishWithoutATransactionStopsTheStart(Class<?> bean) {
         for (String mode : List.of("half", "test")) {
             assertThatThrownBy(() -> lazy(new App("tallymq.mode=" + mode)).start(bean))
                     .hasStackTraceContaining(bean.getName() + ".on publishes");
+        }
+    }
+
+    static class RightCalls extends Publishing {
+        @Lazy
+        @Autowired
+        RightCalls self;
+
+        public void byField() {
+            self.pay("A");
+        }
+
+        public void byLookup(App app) {
+            app.context.getBean(RightCalls.class).pay("B");
+        }
+
+        @Async
+        public void byTemplate(App app) {
+            app.transactions().executeWithoutResult(status -> pay("C"));
+        }
+
+        public void inCallersTransaction() {
+            tally.publish(topic, "k", "D");
+        }
+
+        @Transactional
+        public void pay(String letter) {
+            tally.publish(topic, "k", letter);
+        }
+    }
+
+    @Test
+    void otherWaysToGetATransactionAreAccepted() throws Exception {
+        try (App app = new App().start(RightCalls.class, App.Collector.class)) {
+            RightCalls calls = app.context.getBean(RightCalls.class);
+            calls.byField();
+            calls.byLookup(app);
+            calls.byTemplate(app);
+            app.transactions().executeWithoutResult(status -> calls.inCallersTransaction());
+            assertThat(app.drain()).isEqualTo("ABCD");
         }
     }
 
