@@ -1,5 +1,6 @@
 package tallymq.internal.receiving;
 
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLTimeoutException;
@@ -30,9 +31,11 @@ final class Applier {
     private static final int FREE_LOSSES_MAX = 4;
 
     private static final int LOSSES_KEPT_MAX = 10_000;
+    private static final int SLOW_AFTER_LEASES = 4;
     private static final int PING_S = 5;
-    private static final String PARTLY_APPLIED = "The handler committed a part of its work, with the inbox row. "
-            + "Complete the work by hand, because the inbox skips a redrive.";
+    private static final String PARTLY_APPLIED = "The inbox row of a failed attempt has committed. "
+            + "Unless the lease had passed to another consumer, the handler committed a part of its work. "
+            + "Then complete the work by hand, because the inbox skips a redrive.";
 
     private final Listener listener;
     private final Database database;
@@ -41,6 +44,7 @@ final class Applier {
     private final ScheduledExecutorService watchdog = Threads.daemons("watchdog", 1);
     private final Set<Attempt> running = ConcurrentHashMap.newKeySet();
     private final Map<String, Integer> lossesById = new ConcurrentHashMap<>();
+    private volatile boolean stopped;
 
     Applier(Listener listener, Database database, Inbox inbox, Problems problems) {
         this.listener = listener;
@@ -65,18 +69,30 @@ final class Applier {
         return outcome;
     }
 
-    /** Aborts the handlers that are still running. */
+    /** Renewals would hide a handler that hangs, or whose connection has died in silence. */
+    void warnOfSlowHandlers() {
+        String event = "A handler of " + listener.options().name() + " is slow or stuck, and holds back its message";
+        running.stream()
+                .filter(Attempt::isSlow)
+                .forEach(attempt -> problems.logRarely(Level.WARNING, event, attempt.toString()));
+    }
+
+    /** Aborts the handlers that are still running, and begins no others. */
     void stop() {
+        stopped = true;
         running.forEach(attempt -> watchdog.execute(() -> attempt.abort(Attempt.Abort.SHUTDOWN)));
         watchdog.shutdown();
     }
 
     private Outcome applyOnce(Received message) {
-        var attempt = new Attempt();
+        var attempt = new Attempt(message, listener.options().lease().multipliedBy(SLOW_AFTER_LEASES));
         Deadline snapshotExpiry = Deadline.after(Horizons.CACHED);
         Throwable failure;
         running.add(attempt);
         try {
+            if (stopped) {
+                return new Outcome.Outage(new TallyException("The listener has stopped."));
+            }
             listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
             return new Outcome.Applied();
         } catch (Throwable error) {
@@ -119,9 +135,10 @@ final class Applier {
         attempt.stage = Attempt.Stage.RETURNED;
     }
 
-    private void limitTime(Attempt attempt, Transaction transaction) {
+    private void limitTime(Attempt attempt, Transaction transaction) throws SQLException {
         long timeoutMs = listener.options().timeout().toMillis();
         if (timeoutMs > 0) {
+            database.in(transaction).limitStatements(timeoutMs);
             var alarm = watchdog.schedule(() -> attempt.abort(Attempt.Abort.TIMEOUT), timeoutMs, TimeUnit.MILLISECONDS);
             transaction.whenEnded(() -> alarm.cancel(false));
         }
@@ -150,7 +167,10 @@ final class Applier {
         // An error that the handler itself throws may concern another database.
         boolean isLost = attempt.hasLostConnection
                 || (attempt.stage != Attempt.Stage.HANDLING && SqlErrors.isLostConnection(error));
-        boolean isFree = attempt.hasMissedBroker() || (isLost && !isVerdict(error) && isFreeLoss(message));
+        // A publish may also have failed in another transaction of the handler, as with REQUIRES_NEW.
+        boolean hasMissedBroker = attempt.hasMissedBroker()
+                || (!isVerdict(error) && Causes.of(error, TallyException.class).anyMatch(TallyException::isRetryable));
+        boolean isFree = hasMissedBroker || (isLost && !isVerdict(error) && isFreeLoss(message));
         return isFree ? new Outcome.Outage(error) : new Outcome.Failed(error);
     }
 
