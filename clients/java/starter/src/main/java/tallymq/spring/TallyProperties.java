@@ -24,7 +24,7 @@ import tallymq.internal.common.Settings;
  * @param transactionManager Bean name of the transaction manager, if there are several.
  * @param timeout How long a call to the broker may take, with its retries.
  * @param checkAfter Time from a publish to the broker's first check.
- * @param shutdownTimeout How long a shutdown waits before it aborts listeners.
+ * @param shutdownTimeout How long a shutdown waits for running listeners, and for committed messages to be sent.
  * @param keepInbox Age at which inbox rows are pruned. By default they are kept for ever.
  */
 @ConfigurationProperties(prefix = "tallymq", ignoreUnknownFields = false)

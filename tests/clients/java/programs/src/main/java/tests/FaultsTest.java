@@ -1,6 +1,5 @@
 package tests;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
@@ -12,7 +11,6 @@ import jakarta.persistence.PersistenceContext;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
-import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
@@ -235,18 +233,6 @@ class FaultsTest {
             App.await("the warning", () -> seen.toString().contains(app.name + " is slow or stuck"));
         } finally {
             log.setFilter(null);
-        }
-    }
-
-    @Test
-    void aHandlerSeesOnlyHeadersThatItMayPublishAgain() throws Exception {
-        try (App app = new App().start();
-                App next = new App().start(App.Collector.class);
-                TallyClient client = builder(app).build()) {
-            var forwarded = next.message("A".getBytes(UTF_8)).withHeader("tenant", "7");
-            client.listen(Subscription.to(app.name), (connection, delivery) -> client.publish(forwarded));
-            app.send(app.message("A"));
-            assertThat(next.next().headers()).isEqualTo(Map.of("tenant", "7"));
         }
     }
 

@@ -15,10 +15,8 @@ import tallymq.TallyException;
 /** A valid message with its encoded body, and its headers including the content type. */
 @SuppressWarnings("ArrayRecordComponent") // It is never compared.
 public record Encoded(Message message, Map<String, String> headers, byte[] body) {
-    /** The headers that only the broker and the libraries use. */
-    public static final Set<String> RESERVED_HEADERS =
+    private static final Set<String> RESERVED_HEADERS =
             Set.of("tallymq-derived", "tallymq-outbox", "tallymq-pg-xact", "tallymq-repair");
-
     private static final int BYTES_MAX = 4_128_760;
 
     public static Encoded of(Message message, TallyClient.JsonWriter json) {

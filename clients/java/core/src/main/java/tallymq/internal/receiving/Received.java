@@ -1,11 +1,9 @@
 package tallymq.internal.receiving;
 
-import com.google.common.collect.Maps;
 import java.util.List;
 import java.util.Map;
 import java.util.stream.Stream;
 import tallymq.Delivery;
-import tallymq.internal.common.Encoded;
 import tallymq.v1.ReceivedMessage;
 
 /** A leased message. */
@@ -32,7 +30,7 @@ record Received(ReceivedMessage raw) implements Delivery {
 
     @Override
     public Map<String, String> headers() {
-        return Map.copyOf(Maps.filterKeys(raw.getHeadersMap(), name -> !Encoded.RESERVED_HEADERS.contains(name)));
+        return raw.getHeadersMap();
     }
 
     @Override
