@@ -2,7 +2,6 @@ package tallymq
 
 import (
 	"bytes"
-	"database/sql/driver"
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
@@ -34,12 +33,12 @@ func (id *ID) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Value passes the id to SQL as its digits, for a text or UUID column.
-func (id ID) Value() (driver.Value, error) { return id.String(), nil }
-
-// Scan reads an id from SQL: its digits, or its 16 bytes.
+// Scan reads an id from SQL: its digits, its 16 bytes, or NULL as the zero id. To write one, pass id.String() or id[:].
 func (id *ID) Scan(value any) error {
 	switch value := value.(type) {
+	case nil:
+		*id = ID{}
+		return nil
 	case string:
 		return id.UnmarshalText([]byte(value))
 	case []byte:

@@ -47,7 +47,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 //
 // Run waits out an outage of the cluster or the database, and messages use no attempts meanwhile. It returns an error
 // if it cannot start for another reason, such as a wrong dialect, or a missing table, topic or grant. A user or a
-// database may yet be created, so Run logs that error and waits, and returns the error if it is stopped first.
+// database may yet be created, so Run logs that error and waits.
 func (s *Store[Tx]) Run(ctx context.Context) error {
 	s.mu.Lock()
 	if size := s.driver.PoolSize(); size > 0 && !s.hasStarted {
@@ -83,7 +83,6 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 
 // awaitDatabase waits until the tables can be read or ctx ends. It returns no error for an outage.
 func (s *Store[Tx]) awaitDatabase(ctx context.Context) error {
-	var refusal error
 	for retries := 0; ctx.Err() == nil; retries++ {
 		err := s.probe(ctx)
 		switch setting := tables.RefusedSetting(err); {
@@ -92,13 +91,12 @@ func (s *Store[Tx]) awaitDatabase(ctx context.Context) error {
 		case setting != "":
 			problem := "tallymq: the connection's " + setting + " is wrong or does not exist yet"
 			s.client.logRarely(slog.LevelError, "", problem+"; Run waits", "error", err)
-			refusal = fmt.Errorf("%s, so Run never started: %w", problem, err)
 		case ctx.Err() == nil:
 			s.client.logRarely(slog.LevelWarn, "", "tallymq: the database is unavailable; Run waits for it", "error", err)
 		}
 		sleep(ctx, backoff(retries, outagePauseMax))
 	}
-	return refusal
+	return nil
 }
 
 // probe tests that the tables which the handlers need can be read.

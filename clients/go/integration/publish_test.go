@@ -146,7 +146,7 @@ func TestIDSurvivesJSONAndSQL(t *testing.T) {
 		wantText(d.T, json.Unmarshal([]byte(`"ab"`), new(tallymq.ID)), "32 hexadecimal digits")
 		pool := d.pool(1)
 		for _, query := range []string{"SELECT $1::text", "SELECT $1::uuid", "SELECT $1::bytea"} {
-			readsBack(d.direct.QueryRow(query, id).Scan)
+			readsBack(d.direct.QueryRow(query, id.String()).Scan)
 			readsBack(pool.QueryRow(d.ctx, query, id).Scan)
 		}
 	})

@@ -160,12 +160,9 @@ func TestRunWaitsForUserAndNamesWrongSetting(t *testing.T) {
 			s.Handle(d.name, tallymq.HandlerOptions{}, func(context.Context, tallysql.Tx, *tallymq.Delivery, *tallymq.Out) error { return nil })
 			return s
 		}
-		misnamed := storeWith("/postgres?", "/typo?")
-		var result error
-		stop := d.start(func(ctx context.Context) error { result = misnamed.Run(ctx); return nil })
+		stop := d.start(storeWith("/postgres?", "/typo?").Run)
 		d.waitForLog("database name is wrong")
-		stop()
-		wantText(d.T, result, "database name is wrong")
+		stop() // It fails the test unless Run returns nil.
 
 		d.start(storeWith("bank@", d.name+"@").Run)
 		d.waitForLog("user or password is wrong")
