@@ -28,7 +28,7 @@ var (
 	// ErrTxControl means that a function tried to commit or roll back the transaction that a store gave to it.
 	ErrTxControl = tables.ErrControl
 	// ErrTxEnded means that a transaction had failed or ended before its function returned. If it was committed unseen,
-	// as by a stored procedure or an unwrapped *sql.Tx, the work until then stays committed without its messages.
+	// as by a stored procedure, the work until then stays committed without its messages.
 	ErrTxEnded = tables.ErrEnded
 	// ErrTxUndone means that a function rolled back a savepoint inside which it had published a message.
 	ErrTxUndone = tables.ErrUndone

@@ -157,12 +157,12 @@ func (in *inbox[Tx]) fail(ctx context.Context, t *transaction[Tx], m *Delivery, 
 	}
 	isLost := t.rollBack(ctx)
 	var hasRow bool
-	lookupErr := t.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+	_ = t.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
 		_, hasRow, err = conn.Lookup(ctx, in.place, m.inboxID)
 		return err
 	})
 	switch {
-	case hasRow || lookupErr != nil && errors.Is(failure, tables.ErrEndedByCall):
+	case hasRow:
 		// The next attempt would find the inbox row, and acknowledge a message whose work is incomplete.
 		return Reject(fmt.Errorf("%w: %w", errPartlyApplied, failure))
 	case isLost && !isVerdict(failure) && !t.guard.ExplainsLoss(failure):

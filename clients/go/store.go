@@ -167,7 +167,12 @@ func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
 	defer out.close()
 	out.savepoints = &t.guard.Savepoints
 	err := markStack(func() error { return work(t.tx, out) })
-	for _, ignored := range []error{t.inner.Reclaim(), t.guard.Err(), out.close()} {
+	t.inner.Reclaim()
+	if tables.IsForeignStatement(err) {
+		err = fmt.Errorf("tallymq: the result of tallysql.Unwrap takes no statement that was prepared elsewhere; use "+
+			"tallysql.Stmt, or give tx itself to GORM or to sqlc's New: %w", err)
+	}
+	for _, ignored := range []error{t.guard.Err(), out.close()} {
 		if ignored != nil && !errors.Is(err, ignored) {
 			err = errors.Join(err, ignored)
 		}

@@ -3,10 +3,8 @@ package integration
 // These tests run the recipes of docs/guides/go.md.
 
 import (
-	"context"
 	"database/sql"
 	"errors"
-	"slices"
 	"testing"
 
 	"github.com/jmoiron/sqlx"
@@ -64,7 +62,28 @@ func TestGORM(t *testing.T) {
 				bind(tx).Transaction(func(g *gorm.DB) error { return errors.Join(create(g), errExpected) })
 				return bind(tx).Transaction(create)
 			},
+			"unwrapped": func(tx tallysql.Tx) error { return bind(tallysql.Unwrap(tx)).Transaction(create) },
 		})
+
+		_, s := d.sqlStore(db, tallymq.Config{})
+		for _, bind := range []func(tallysql.Tx) *gorm.DB{
+			bind,
+			func(tx tallysql.Tx) *gorm.DB { return bind(tx).Session(&gorm.Session{PrepareStmt: true}) },
+			func(tx tallysql.Tx) *gorm.DB { return bind(tallysql.Unwrap(tx)) },
+		} {
+			wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, out *tallymq.Out) error {
+				bind(tx).Transaction(func(*gorm.DB) error { return errors.Join(out.Publish(d.message("k", "")), errExpected) })
+				return create(bind(tx))
+			}), tallymq.ErrTxUndone)
+			wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
+				g := bind(tx).Begin()
+				defer g.Rollback()
+				create(g)
+				g.Commit()
+				return nil
+			}), tallymq.ErrTxControl)
+		}
+		equal(d.T, d.effects(), nil)
 	})
 }
 
@@ -72,16 +91,15 @@ func TestSqlxAndSqlc(t *testing.T) {
 	sqlx.BindDriver("", sqlx.DOLLAR)
 	forDrivers(t, []string{"pq"}, func(d *database) {
 		db := sqlx.NewDb(d.open(d.driver, d.source), "postgres")
-		queries, err := sqlcdb.Prepare(d.ctx, db)
-		must(d.T, err)
+		queries := sqlcdb.New(db)
 		tryRecipe(d, db.DB, programs[tallysql.Tx]{
 			"sqlx": func(tx tallysql.Tx) error {
 				x := &sqlx.Tx{Tx: tallysql.Unwrap(tx), Mapper: db.Mapper}
 				_, err := x.NamedExec("INSERT INTO effect VALUES (:name, 0)", effect{Name: "a"})
 				return errors.Join(err, x.Get(&effect{}, x.Rebind("SELECT name FROM effect WHERE name = ?"), "a"))
 			},
-			"sqlc":           func(tx tallysql.Tx) error { return sqlcdb.New(tx).AddEffect(d.ctx, "a") },
-			"sqlc, prepared": func(tx tallysql.Tx) error { return queries.WithTx(tallysql.Unwrap(tx)).AddEffect(d.ctx, "a") },
+			"sqlc":         func(tx tallysql.Tx) error { return sqlcdb.New(tx).AddEffect(d.ctx, "a") },
+			"sqlc, WithTx": func(tx tallysql.Tx) error { return queries.WithTx(tallysql.Unwrap(tx)).AddEffect(d.ctx, "a") },
 		})
 	})
 }
@@ -94,42 +112,12 @@ func TestBun(t *testing.T) {
 			_, err := db.NewInsert().Conn(tx).Model(&effect{Name: `it's\'; rollback to a`}).Exec(d.ctx)
 			return errors.Join(err, db.NewSelect().Conn(tx).Model(&effect{}).Scan(d.ctx))
 		}})
-	})
-}
 
-func TestEarlyEndThroughTheDriverSendsAndAcknowledgesNothing(t *testing.T) {
-	forDrivers(t, []string{"sqlite", "pq", "mysql"}, func(d *database) {
-		client, s := d.sqlStore(d.open(d.driver, d.source), tallymq.Config{})
-		endings := programs[tallysql.Tx]{
-			"Commit":   func(tx tallysql.Tx) error { return tallysql.Unwrap(tx).Commit() },
-			"Rollback": func(tx tallysql.Tx) error { return tallysql.Unwrap(tx).Rollback() },
-			"COMMIT":   func(tx tallysql.Tx) error { return errorOf(tallysql.Unwrap(tx).Exec("COMMIT")) },
-			"ROLLBACK": func(tx tallysql.Tx) error { return errorOf(tallysql.Unwrap(tx).Exec("ROLLBACK")) },
-		}
-		run := func(name string, tx tallysql.Tx, out *tallymq.Out) error {
-			return errors.Join(out.Publish(d.message("k", "lost")), endings[name](tx))
-		}
-		s.Handle(d.name, tallymq.HandlerOptions{}, func(_ context.Context, tx tallysql.Tx, m *tallymq.Delivery, out *tallymq.Out) error {
-			return run(m.Key, tx, out)
-		})
-		stop := d.start(s.Run)
-		for name := range endings {
-			err := s.Transact(d.ctx, func(tx tallysql.Tx, out *tallymq.Out) error { return run(name, tx, out) })
-			wantError(d.T, err, tallymq.ErrTxEnded)
-			d.publish(client, name, "")
-		}
-		var attempts []uint32
-		for _, letter := range d.deadLetters(len(endings)) {
-			attempts = append(attempts, letter.Attempts)
-		}
-		slices.Sort(attempts)
-		equal(d.T, attempts, []uint32{1, 1, 3, 3})
-		stop()
-		wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
-			wantText(d.T, s.Enqueue(d.ctx, tx, d.message("k", "lost")), "use out.Publish")
-			return tx.(gorm.Tx).Commit()
-		}), tallymq.ErrTxControl)
-		equal(d.T, d.delivered(client), nil)
-		equal(d.T, d.countLogs("messages wait"), 0)
+		// Programs rely on bun storing an id as its bytes. A driver.Valuer would change that.
+		id := tallymq.ID{1}
+		var length int
+		must(d.T, db.NewRaw("SELECT length(?::bytea), NULL", id).Scan(d.ctx, &length, &id))
+		equal(d.T, length, len(id))
+		equal(d.T, id, tallymq.ID{})
 	})
 }

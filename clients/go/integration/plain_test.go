@@ -139,7 +139,7 @@ func TestSQLTransactionBehavesLikePlainOne(t *testing.T) {
 				}
 				return errorOf(statement.Exec())
 			},
-			"a statement of the pool": func(tx tallysql.Tx) error { return errorOf(tallysql.Unwrap(tx).Stmt(prepared).Exec()) },
+			"a statement of the pool": func(tx tallysql.Tx) error { return errorOf(tallysql.Stmt(d.ctx, tx, prepared).Exec()) },
 			"an ignored error": func(tx tallysql.Tx) error {
 				defer exec(tx, "nonsense")
 				return exec(tx, insert("a"))

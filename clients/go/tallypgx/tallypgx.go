@@ -114,8 +114,8 @@ type shared struct {
 	conn *pgxpool.Conn // nil once the transaction has ended
 }
 
-// Reclaim has nothing to do: the application cannot reach Commit, and a plain pgx.Tx fails with open rows too.
-func (s *shared) Reclaim() error { return nil }
+// Reclaim has nothing to do, because a plain pgx.Tx fails with open rows too.
+func (s *shared) Reclaim() {}
 
 // Revoke takes the connection out of the pool and cuts it, since a pgx.Tx is not safe for concurrent use.
 func (s *shared) Revoke() {

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	sqldriver "database/sql/driver"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -81,6 +82,7 @@ func (d *driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables
 		return nil, nil, err
 	}
 	tx := &guarded{tx: t.tx, guard: guard}
+	tx.unwrap = sync.OnceValue(func() *sql.Tx { return forwarder{tx}.open(t.lifetime) })
 	return shared{t, tx}, tx, nil
 }
 
@@ -116,7 +118,7 @@ func (d *driver) tryBegin(ctx context.Context, p plan) (*transaction, error) {
 	// database/sql would roll back when the context of BeginTx ends, so the caller's context applies only to BEGIN.
 	lifetime, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, cancel)()
-	t := &transaction{reset: p.reset, cancel: cancel, isSQLite: d.dialect == tables.SQLite}
+	t := &transaction{reset: p.reset, lifetime: lifetime, cancel: cancel, isSQLite: d.dialect == tables.SQLite}
 	if t.isSQLite {
 		// A transaction waits without a connection, which the current writer may need for a read.
 		select {
@@ -153,6 +155,7 @@ type transaction struct {
 	tx       *sql.Tx
 	conn     *sql.Conn
 	reset    string
+	lifetime context.Context
 	cancel   context.CancelFunc
 	writer   chan struct{}
 	isSQLite bool
@@ -214,16 +217,11 @@ type shared struct {
 	application *guarded
 }
 
-func (s shared) Reclaim() error {
+func (s shared) Reclaim() {
 	// Tx.Commit would close open rows too, but the client's statements come first.
 	if closeRows := s.application.closeRows.Load(); closeRows != nil {
 		(*closeRows)()
 	}
-	// Without a round trip, Tx.Stmt refuses an ended transaction first, and otherwise the foreign statement.
-	if s.application.isUnwrapped.Load() && errors.Is(s.tx.Stmt(&sql.Stmt{}).Close(), sql.ErrTxDone) {
-		return tables.ErrEndedByCall
-	}
-	return nil
 }
 
 // Revoke has nothing to do, because a *sql.Tx is safe for concurrent use.

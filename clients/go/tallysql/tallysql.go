@@ -50,18 +50,12 @@ func New(client *tallymq.Client, db *sql.DB, dialect Dialect) (*Store, error) {
 	return tallymq.NewStore[Tx](client, &driver{db: db, dialect: tables.Dialect(dialect), writer: make(chan struct{}, 1)})
 }
 
-// Unwrap returns the *sql.Tx behind a store's Tx, for code that takes no interface. A *sql.Tx, as from a unit test, is
-// returned as it is. Unwrap panics for any other Tx.
-//
-// The store does not see calls on the result, so close their rows, and run savepoint statements on tx. If a call ends
-// the transaction, no message is sent and the function fails with tallymq.ErrTxEnded. Work that the call has committed
-// stays, and a handler's message then becomes a dead letter.
-func Unwrap(tx Tx) *sql.Tx {
+// Stmt binds a statement that was prepared on the pool to tx, as the method StmtContext of a *sql.Tx does.
+func Stmt(ctx context.Context, tx Tx, stmt *sql.Stmt) *sql.Stmt {
 	if g, isOurs := tx.(*guarded); isOurs {
-		g.isUnwrapped.Store(true)
-		return g.tx
+		return g.StmtContext(ctx, stmt)
 	}
-	return tx.(*sql.Tx)
+	return Unwrap(tx).StmtContext(ctx, stmt)
 }
 
 // guarded is the application's side of a transaction.
@@ -69,8 +63,8 @@ type guarded struct {
 	tx    *sql.Tx
 	guard *tables.Guard
 	// closeRows closes the latest result. A connection to a server cannot have an earlier result open.
-	closeRows   atomic.Pointer[func()]
-	isUnwrapped atomic.Bool
+	closeRows atomic.Pointer[func()]
+	unwrap    func() *sql.Tx
 }
 
 // GORM recognizes a transaction by the next three methods, and would otherwise run some statements on the pool.
@@ -92,28 +86,34 @@ func (g *guarded) keepOpen() {
 	}
 }
 
+func (g *guarded) admit(ctx context.Context, query string) error {
+	g.keepOpen()
+	return g.guard.Admit(ctx, query)
+}
+
 func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	if err := g.guard.Admit(ctx, query); err != nil {
+	if err := g.admit(ctx, query); err != nil {
 		return nil, err
 	}
-	g.keepOpen()
 	return g.tx.ExecContext(ctx, query, args...)
 }
 
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
-	if err := g.guard.Admit(ctx, query); err != nil {
+	if err := g.admit(ctx, query); err != nil {
 		return nil, err
 	}
-	g.keepOpen()
 	return g.tx.PrepareContext(ctx, query)
 }
 
 func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	if err := g.guard.Admit(ctx, query); err != nil {
+	if err := g.admit(ctx, query); err != nil {
 		return nil, err
 	}
-	g.keepOpen()
-	rows, err := g.tx.QueryContext(ctx, query, args...)
+	return g.track(g.tx.QueryContext(ctx, query, args...))
+}
+
+// track returns the result of a query, and keeps it as the latest.
+func (g *guarded) track(rows *sql.Rows, err error) (*sql.Rows, error) {
 	if err == nil {
 		g.noteRows(func() { _ = rows.Close() })
 	}

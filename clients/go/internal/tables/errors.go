@@ -57,6 +57,11 @@ func IsForbidden(err error) bool {
 	return hasCode(err, "42501", "1142", "1143")
 }
 
+// IsForeignStatement reports whether a *sql.Tx has refused a statement that was prepared on another *sql.DB.
+func IsForeignStatement(err error) bool {
+	return hasText(err, "statement from different database used")
+}
+
 // RefusedSetting names the setting for which the database has refused a connection, or returns "".
 func RefusedSetting(err error) string {
 	switch {

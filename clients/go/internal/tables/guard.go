@@ -21,9 +21,6 @@ var ErrControl = errors.New("tallymq: the function must not commit or roll back 
 var ErrEnded = errors.New("tallymq: the transaction had failed or ended before its function returned, so its " +
 	"messages were not sent; return each SQL error, and run no statement that commits implicitly")
 
-// ErrEndedByCall is the ErrEnded of a transaction whose own Commit or Rollback method was called.
-var ErrEndedByCall = fmt.Errorf("%w; do not call Commit or Rollback on the unwrapped transaction", ErrEnded)
-
 var errImplicitCommit = fmt.Errorf("%w; on MySQL, statements such as CREATE, TRUNCATE and LOCK commit", ErrControl)
 
 // These match the first tokens of a statement, in upper case and each followed by a space.
@@ -84,15 +81,18 @@ func (g *Guard) Admit(ctx context.Context, script string) error {
 		g.statement = ctx
 	}
 	heads := g.Dialect.heads(script)
+	isFlat := !slices.ContainsFunc(heads, g.Dialect.suggestsBody)
 	for i, head := range heads {
 		words := strings.ToUpper(strings.Join(head, " ")) + " "
 		// MySQL's compound statements have branches that may never run.
-		isCertain := g.Dialect != MySQL || i == 0 || i == len(heads)-1
+		isCertain := g.Dialect != MySQL || isFlat || i == 0 || i == len(heads)-1
+		// Only MySQL commits at a BEGIN.
+		isBracket := i == 0 || isFlat && (g.Dialect == MySQL || strings.HasPrefix(words, "END "))
 		switch {
 		case harmless.MatchString(words):
 		case savepointControl.MatchString(words):
 			g.Savepoints.noteStatement(strings.ToUpper(head[0]), g.Dialect.name(head[len(head)-1]))
-		case isCertain && ending.MatchString(words), i == 0 && bracket.MatchString(words):
+		case isCertain && ending.MatchString(words), isBracket && bracket.MatchString(words):
 			g.refusal = ErrControl
 			return g.refusal
 		case isCertain && g.Dialect == MySQL && implicitCommit.MatchString(words):
@@ -103,6 +103,15 @@ func (g *Guard) Admit(ctx context.Context, script string) error {
 		}
 	}
 	return nil
+}
+
+// suggestsBody reports whether a statement shows that its script may have a body with semicolons, as a trigger does.
+func (d Dialect) suggestsBody(head []string) bool {
+	verb := strings.ToUpper(head[0])
+	if d == MySQL {
+		return verb == "END" || verb == "UNTIL"
+	}
+	return verb == "CREATE" || verb == "EXPLAIN"
 }
 
 func (g *Guard) noteSetting(words string) {

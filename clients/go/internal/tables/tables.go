@@ -45,9 +45,8 @@ type Transaction interface {
 // SharedTransaction is a transaction that a function of the application uses too.
 type SharedTransaction interface {
 	Transaction
-	// Reclaim readies the transaction for the client's statements, after the function has returned. It returns
-	// ErrEndedByCall if the function has ended the transaction through the driver.
-	Reclaim() error
+	// Reclaim readies the transaction for the client's statements, after the function has returned.
+	Reclaim()
 	// Revoke makes Rollback safe although the function is still running.
 	Revoke()
 }
