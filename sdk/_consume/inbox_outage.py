@@ -86,8 +86,8 @@ class InboxOutage:
         refused = retries = 0
         while True:
             try:
-                is_new = await self._call(worker, messages, can_wait)
-            except (SplitBatch, StaleAttempt, Pruned):
+                is_new = await self._call(worker, messages, is_lost, can_wait)
+            except (HandlingCancelled, SplitBatch, StaleAttempt, Pruned):
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
                 self._warn(_WAITS[type(error)], error)
@@ -110,10 +110,14 @@ class InboxOutage:
             retries += 1
             await self._wait(worker, messages[0], is_lost)
 
-    async def _call(self, worker: Worker, messages: Sequence[Message], can_wait: CanWait | None) -> bool:
-        if self._share is None or (permits := self._share.permits()) is None:
+    async def _call(
+        self, worker: Worker, messages: Sequence[Message], is_lost: Callable[[], bool], can_wait: CanWait | None
+    ) -> bool:
+        if self._share is None or not self._share.is_limited:
             return await worker.handle(messages, can_wait)
-        async with permits:
+        async with self._share.permit(self._spec.lease_ms / 1000):
+            if self._closing.is_set() or is_lost():
+                raise HandlingCancelled
             # Without `can_wait`, because another worker waits for the loop to notice the call's end.
             return await worker.handle(messages)
 

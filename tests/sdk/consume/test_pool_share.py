@@ -1,5 +1,7 @@
 """Handlers leave a connection of a small pool free. The conformance suite covers the pools of psycopg and aiomysql."""
 
+import asyncio
+
 import asyncpg
 import pytest
 from psycopg2.pool import ThreadedConnectionPool
@@ -7,6 +9,8 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import Retry, Tally
+from tallymq._consume.handlers import ConsumerSpec, Worker
+from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage
 from tallymq._consume.pool_share import PoolShare
 from tallymq._db.sources import source_of
 from tallymq._db.sources.source import Pool
@@ -36,11 +40,41 @@ def test_the_consumers_of_one_pool_leave_a_connection_for_their_reads(tmp_path):
     assert set(lent) == {1}
 
 
+async def test_a_call_that_outlasts_its_lease_does_not_stop_the_other_handlers():
+    share = PoolShare(Pool(1, lambda: 2))
+    finished = []
+
+    async def call(number):
+        async with share.permit(lease_s=3600):
+            finished.append(number)
+
+    async with asyncio.timeout(30), share.permit(lease_s=0.01):
+        await asyncio.gather(*map(call, range(3)))
+    assert finished == [0, 1, 2]
+
+
+async def test_a_handler_that_waits_for_the_pool_does_not_begin_after_close():
+    spec = ConsumerSpec(
+        "a", "bank", print, None, concurrency=3, ordered=None, lease_ms=30_000, from_start=True, source=None
+    )
+    share = PoolShare(Pool(1, lambda: 2))
+    share.workers = spec.concurrency
+    outage = InboxOutage(spec, share)
+    worker = Worker(spec, 0)
+    async with share.permit(lease_s=3600):
+        waiting = asyncio.create_task(outage.handle(worker, [], lambda: False, None))
+        outage.close()
+    with pytest.raises(HandlingCancelled):
+        await waiting
+    await worker.close(wait=True)
+    assert not worker.reached_handler
+
+
 @pytest.mark.parametrize(("size", "is_limited"), [(0, False), (1, False), (2, True), (7, True), (8, False)])
 def test_only_a_pool_that_cannot_serve_all_workers_is_limited(size, is_limited):
     share = PoolShare(Pool(1, lambda: size))
     share.workers = 8
-    assert (share.permits() is not None) == is_limited
+    assert share.is_limited == is_limited
 
 
 async def test_the_size_of_each_kind_of_pool_is_known(tmp_path):
