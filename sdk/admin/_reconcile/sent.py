@@ -22,8 +22,8 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.proto import timestamps
 
 PAGE = 5_000
-_LOCAL_FORM = re.compile(r"\d{4}-\d\d-\d\d(?:[Tt _]\d:|  )")
-"""Text with a one-digit hour or with further spaces is read like a `Time` argument: in local time by default."""
+_UNIX_MS = re.compile(r"\s*\d{13}\s*")
+"""Some of these are also ISO 8601 to Python, which reads 1801011201234 as 12:34 on a day in 1801."""
 
 Keys = list[tuple[bytes, int | None]]
 
@@ -89,9 +89,9 @@ def _key(value: object) -> bytes:
 
 def _time_ms(value: object) -> int | None:
     """Read a time column. One without a zone is UTC."""
-    if isinstance(value, str) and not _LOCAL_FORM.match(value):
+    if isinstance(value, str) and not _UNIX_MS.fullmatch(value):
         with contextlib.suppress(ValueError, OverflowError):
-            value = timestamps.of_column(value)
+            value = timestamps.of_column(" ".join(value.split()))
     if isinstance(value, datetime) and value.tzinfo is None:
         value = value.replace(tzinfo=UTC)
     if value is None:

@@ -10,6 +10,7 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq._base.times import time_ms
+from tallymq.admin._reconcile.sent import _time_ms as column_time_ms
 from tallymq.databases import schema
 from tallymq.memory import Broker
 from tallymq.proto.headers import inbox_id
@@ -108,6 +109,12 @@ def clock(monkeypatch):
         time.tzset()
         yield
     time.tzset()
+
+
+def test_a_senders_column_of_text_is_in_utc_however_it_is_spelled(clock):
+    for text in ("2027-01-05 09:05", "2027-01-05 9:05", "2027-01-05  09:05", "2027-01-05_9:05", " 2027-01-05 09:05  "):
+        assert column_time_ms(text) == datetime(2027, 1, 5, 9, 5, tzinfo=UTC).timestamp() * 1_000, text
+    assert column_time_ms("1801011201234") == 1_801_011_201_234
 
 
 def test_times_are_read_as_people_write_them(clock):
