@@ -57,13 +57,8 @@ class CrossShardPreparer:
         if loop.time() < self._unsupported_until:
             return None
         while True:
-            attempt = loop.create_task(self._attempt(outgoing, deadline, self._engine.open_ids_for(claim)))
             try:
-                return await asyncio.shield(attempt)
-            except asyncio.CancelledError:
-                # The attempt goes on, because only a stored coordinator can be rolled back before a check.
-                attempt.add_done_callback(self._roll_back)
-                raise
+                return await self._attempt_in_task(outgoing, deadline, claim)
             except (UnsupportedError, TallyError) as error:
                 if isinstance(error, UnsupportedError) or error.name == Error.JOINT_UNSUPPORTED:
                     self._unsupported_until = loop.time() + UNSUPPORTED_S
@@ -75,9 +70,24 @@ class CrossShardPreparer:
                         self._engine.routes.forget_topic(topic)
             await asyncio.sleep(jitter(RETRY_S))
 
+    async def _attempt_in_task(self, outgoing: Sequence[Outgoing], deadline: float, claim: Claim | None) -> HalfHandle:
+        """Make an attempt that outlives a cancellation, because only a stored coordinator can be rolled back."""
+        engine = self._engine
+        waiting = Claim(is_brief=claim is None or claim.is_brief)
+        attempt = engine.loop.create_task(self._attempt(outgoing, deadline, engine.open_ids_for(waiting)))
+        try:
+            await asyncio.wait([attempt])
+            handle = attempt.result()
+            engine.open_ids_for(claim).add(handle.id)
+        except asyncio.CancelledError:
+            attempt.add_done_callback(self._roll_back)
+            raise
+        finally:
+            waiting.is_released = True
+        return handle
+
     def _roll_back(self, attempt: asyncio.Task[HalfHandle]) -> None:
         if not attempt.cancelled() and attempt.exception() is None and not self._engine.closed:
-            self._engine.open_ids.discard(attempt.result().id)
             self._engine.decide_soon([attempt.result()], commit=False)
 
     async def _attempt(self, outgoing: Sequence[Outgoing], deadline: float, open_ids: OpenIds) -> HalfHandle:
