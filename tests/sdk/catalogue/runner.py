@@ -9,6 +9,7 @@ After an empty line, the next program runs in a process that has had no transact
 import asyncio
 import contextlib
 import faulthandler
+import gc
 import inspect
 import json
 import os
@@ -245,6 +246,9 @@ def serve():
             except Exception as error:  # noqa: BLE001 - the test shows it
                 seen = {"crash": f"{type(error).__name__}: {error}"}
                 traceback.print_exc(limit=-12)
+            if "bare" in sys.argv and driver.dialect == "sqlite" and "close" in line:
+                # SQLite keeps a closed connection's locks until its last cursor is gone.
+                gc.collect()
             faulthandler.cancel_dump_traceback_later()
             print(json.dumps(seen), flush=True)
     os._exit(1)
