@@ -68,15 +68,20 @@ final class Managers {
         return HAS_JPA && manager instanceof JpaTransactionManager;
     }
 
+    /** Returns whether a JPA provider's callbacks, or another execution listener, can follow the library's listener. */
+    static boolean hasLateCallbacks(TransactionManager manager) {
+        return isJpa(manager)
+                || ((AbstractPlatformTransactionManager) manager)
+                                .getTransactionExecutionListeners()
+                                .size()
+                        > 1;
+    }
+
     /** Unlike {@code @Transactional}, it also rolls back for a checked exception. */
     static void run(PlatformTransactionManager manager, TransactionDefinition definition, Work work) throws Exception {
         TransactionStatus status = manager.getTransaction(definition);
         try {
             work.run();
-            if (isJpa(manager)) {
-                // The commit's own flush follows the inbox's last check, which would miss an error caught in it.
-                status.flush();
-            }
         } catch (Throwable error) {
             try {
                 manager.rollback(status);

@@ -12,6 +12,7 @@ import org.springframework.core.PriorityOrdered;
 import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.TransactionException;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
@@ -35,6 +36,7 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     private final List<Object> savepointsAfterFailure = new ArrayList<>();
     private @Nullable Transaction transaction;
     private @Nullable TallyException refusal;
+    private boolean isListener;
     private boolean isCommitting;
     private boolean hasCommitted;
 
@@ -80,6 +82,16 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
         return transaction;
     }
 
+    /** Like {@link #on}, for the transaction that holds an inbox row. */
+    Transaction forListener(DataSource pool) {
+        isListener = true;
+        Transaction own = on(pool);
+        if (Managers.hasLateCallbacks(manager)) {
+            own.doubtCommit();
+        }
+        return own;
+    }
+
     /** Writes the pending changes of entities, because a key's order needs the row's lock before the prepare. */
     private void beforePublish() {
         if (status.isReadOnly()) {
@@ -93,6 +105,9 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     /** Runs just before the commit of this transaction, or of a savepoint in it. */
     void confirm(TransactionExecution committing) {
         if (committing.equals(status)) {
+            if (isListener && Managers.isJpa(manager)) {
+                flushBeforeLastCheck();
+            }
             isCommitting = true;
             if (refusal != null) {
                 throw new TallyException("The transaction rolls back, because a publish in it was refused.", refusal);
@@ -100,6 +115,16 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
             if (transaction != null) {
                 transaction.confirm();
             }
+        }
+    }
+
+    /** The commit's own flush follows the inbox's last check, which would miss an error caught in that flush. */
+    private void flushBeforeLastCheck() {
+        try {
+            status.flush();
+        } catch (TransactionException error) {
+            // Spring would not roll back for this type.
+            throw new TallyException("The transaction rolls back, because its last flush has failed.", error);
         }
     }
 

@@ -57,9 +57,11 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
                     .observeChecked(() -> Managers.run(
                             manager,
                             method.definition(),
-                            () -> work.run(OpenTransaction.current().on(pool))));
-            engine.listen(new Listener(
-                    method.options(), transactions, (connection, delivery) -> method.invoke(delivery, json)));
+                            () -> work.run(OpenTransaction.current().forListener(pool))));
+            engine.listen(new Listener(method.options(), transactions, (connection, delivery) -> {
+                ConnectionSwap.install(pool, connection);
+                method.invoke(delivery, json);
+            }));
         }
         running = true;
     }

@@ -255,7 +255,7 @@ final class Situations {
         };
     }
 
-    private static Work before(Work work) {
+    static Work before(Work work) {
         return () -> TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
             @Override
             public void beforeCommit(boolean readOnly) {

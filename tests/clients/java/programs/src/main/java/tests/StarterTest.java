@@ -23,6 +23,7 @@ import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
+import org.springframework.r2dbc.connection.R2dbcTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.jta.JtaTransactionManager;
@@ -66,10 +67,13 @@ class StarterTest {
     void anUnsupportedDatabaseOrManagerStopsTheStart() {
         assertThatThrownBy(() -> new App(Services.pool("jdbc:h2:mem:", 1), false).start())
                 .hasStackTraceContaining("not H2");
-        var app = new App("tallymq.transaction-manager=jta");
-        app.context.getBeanFactory().registerSingleton("jta", new JtaTransactionManager());
-        assertThatThrownBy(app::start)
-                .hasStackTraceContaining("does not support this " + JtaTransactionManager.class.getName());
+        for (Object manager : List.of(new JtaTransactionManager(), new R2dbcTransactionManager())) {
+            var app = new App("tallymq.transaction-manager=other");
+            app.context.getBeanFactory().registerSingleton("other", manager);
+            assertThatThrownBy(app::start)
+                    .hasStackTraceContaining(
+                            "does not support this " + manager.getClass().getName());
+        }
     }
 
     @Test

@@ -21,6 +21,7 @@ public final class Transaction {
     private String cause = "";
     private @Nullable Work<SQLException> lastStep;
     private @Nullable Throwable failedPublish;
+    private boolean isCommitInDoubt;
 
     public interface Work<E extends Exception> {
         void run(Transaction transaction) throws E, SQLException;
@@ -94,6 +95,15 @@ public final class Transaction {
                             + "and do not commit or roll back inside the transaction.",
                     error);
         }
+    }
+
+    /** Records that the application's code can run after {@link #confirm}, so that COMMIT may silently store nothing. */
+    public void doubtCommit() {
+        isCommitInDoubt = true;
+    }
+
+    public boolean isCommitInDoubt() {
+        return isCommitInDoubt;
     }
 
     public void end() {

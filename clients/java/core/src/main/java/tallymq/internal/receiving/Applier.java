@@ -94,6 +94,10 @@ final class Applier {
                 return new Outcome.Outage(new TallyException("The listener has stopped."));
             }
             listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
+            if (attempt.isCommitInDoubt() && !inbox.has(message)) {
+                throw new TallyException("The transaction had failed or ended during its commit, so the inbox row is "
+                        + "not stored. Let SQL errors propagate from entity listeners and other callbacks.");
+            }
             return new Outcome.Applied();
         } catch (Throwable error) {
             failure = error;
@@ -124,7 +128,7 @@ final class Applier {
         });
         limitTime(attempt, transaction);
         try {
-            listener.handler().handle(transaction.connection(), message);
+            listener.handler().handle(HandlerConnection.of(transaction.connection()), message);
         } catch (Exception error) {
             // Some pools close a connection after a query's timeout, which is no outage.
             boolean isTimeout =

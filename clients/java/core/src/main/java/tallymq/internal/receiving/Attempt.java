@@ -76,6 +76,10 @@ final class Attempt {
         return abort;
     }
 
+    synchronized boolean isCommitInDoubt() {
+        return stage == Stage.COMMITTING && transaction != null && transaction.isCommitInDoubt();
+    }
+
     /** Returns whether a publish failed for an outage of the broker, whatever the handler made of the exception. */
     synchronized boolean hasMissedBroker() {
         return transaction != null

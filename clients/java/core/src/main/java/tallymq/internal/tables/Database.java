@@ -13,7 +13,6 @@ public final class Database {
     private static final Map<String, String> POOL_SIZE_GETTERS = Map.of(
             "com.zaxxer.hikari.HikariDataSource", "getMaximumPoolSize",
             "org.apache.commons.dbcp2.BasicDataSource", "getMaxTotal",
-            "org.apache.tomcat.jdbc.pool.DataSource", "getMaxActive",
             "com.alibaba.druid.pool.DruidDataSource", "getMaxActive");
 
     private final DataSource pool;
@@ -83,6 +82,23 @@ public final class Database {
             } catch (ReflectiveOperationException | SQLException anotherKindOfPool) {
                 // Try the next kind.
             }
+        }
+        return tomcatPoolSize();
+    }
+
+    /** Tomcat's pool cannot be unwrapped from a proxy, but its connections can. */
+    private int tomcatPoolSize() {
+        try {
+            Class<?> type = Class.forName("org.apache.tomcat.jdbc.pool.PooledConnection");
+            try (Connection connection = pool.getConnection()) {
+                Object pooled = connection.unwrap(type);
+                if (type.isInstance(pooled)) {
+                    Object properties = type.getMethod("getPoolProperties").invoke(pooled);
+                    return (int) properties.getClass().getMethod("getMaxActive").invoke(properties);
+                }
+            }
+        } catch (ReflectiveOperationException | SQLException anotherKindOfPool) {
+            // The size stays unknown.
         }
         return Integer.MAX_VALUE;
     }
