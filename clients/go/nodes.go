@@ -130,7 +130,10 @@ func (c *cluster) awaitConnection(address string, limit time.Duration) bool {
 	}
 	ctx, cancel := context.WithTimeout(c.client.alive, limit)
 	defer cancel()
-	conn.ResetConnectBackoff()
+	// gRPC resets its subchannels without a lock, which is safe only once an attempt has created them.
+	if conn.GetState() == connectivity.TransientFailure {
+		conn.ResetConnectBackoff()
+	}
 	conn.Connect()
 	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
 		if !conn.WaitForStateChange(ctx, state) {

@@ -1,0 +1,34 @@
+package tallymq
+
+import (
+	"net"
+	"testing"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/connectivity"
+)
+
+// The race detector judges this test.
+func TestAProbeDoesNotRaceWithTheFirstConnectionAttempt(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server := grpc.NewServer()
+	go server.Serve(listener)
+	defer server.Stop()
+	address := listener.Addr().String()
+	for range 50 {
+		c := &cluster{client: &Client{alive: t.Context()}, conns: map[string]*grpc.ClientConn{}}
+		conn, err := c.conn(address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		go conn.Connect()
+		for conn.GetState() == connectivity.Idle {
+		}
+		for !c.awaitConnection(address, 0) {
+		}
+		c.close()
+	}
+}
