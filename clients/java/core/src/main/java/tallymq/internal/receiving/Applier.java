@@ -142,9 +142,23 @@ final class Applier {
     private void limitTime(Attempt attempt, Transaction transaction) throws SQLException {
         long timeoutMs = listener.options().timeout().toMillis();
         if (timeoutMs > 0) {
-            database.in(transaction).limitStatements(timeoutMs);
-            var alarm = watchdog.schedule(() -> attempt.abort(Attempt.Abort.TIMEOUT), timeoutMs, TimeUnit.MILLISECONDS);
+            Sql sql = database.in(transaction);
+            sql.limitStatements(timeoutMs);
+            long connectionId = sql.connectionId();
+            var alarm = watchdog.schedule(() -> timeOut(attempt, connectionId), timeoutMs, TimeUnit.MILLISECONDS);
             transaction.whenEnded(() -> alarm.cancel(false));
+        }
+    }
+
+    /** MySQL's driver aborts by closing its socket. A running statement would go on, and keep the key locked. */
+    private void timeOut(Attempt attempt, long connectionId) {
+        attempt.abort(Attempt.Abort.TIMEOUT);
+        if (connectionId != 0 && attempt.abortReason() == Attempt.Abort.TIMEOUT) {
+            try {
+                database.update(sql -> sql.killStatement(connectionId));
+            } catch (TallyException error) {
+                problems.warn("Ending the statement of a handler that has timed out", error);
+            }
         }
     }
 

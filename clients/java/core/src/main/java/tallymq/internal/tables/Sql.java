@@ -15,6 +15,8 @@ public record Sql(Connection connection, boolean isPostgres) {
     /** The most rows that one statement names. */
     public static final int IDS_MAX = 500;
 
+    private static final int NO_SUCH_THREAD = 1094;
+
     /** A result's row, in which NULL is an empty string. */
     record Row(List<String> columns) {
         String text(int index) {
@@ -62,6 +64,22 @@ public record Sql(Connection connection, boolean isPostgres) {
                     SELECT set_config('statement_timeout', ?::text, true)
                     WHERE EXTRACT(EPOCH FROM current_setting('statement_timeout')::interval) * 1000 NOT BETWEEN 1 AND ?""";
             rows(query, timeoutMs, timeoutMs);
+        }
+    }
+
+    /** Returns the id for {@link #killStatement}, or 0 on PostgreSQL, where {@link #limitStatements} is enough. */
+    public long connectionId() throws SQLException {
+        return isPostgres ? 0 : row("SELECT CONNECTION_ID()").number(0);
+    }
+
+    /** Ends the statement of an aborted connection, if the server still has that connection. */
+    public void killStatement(long connectionId) throws SQLException {
+        try {
+            execute("KILL QUERY " + connectionId);
+        } catch (SQLException error) {
+            if (error.getErrorCode() != NO_SUCH_THREAD) {
+                throw error;
+            }
         }
     }
 
