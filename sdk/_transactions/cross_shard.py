@@ -114,20 +114,12 @@ class CrossShardPreparer:
         last[0].open_ids = open_ids
         if self._mark is not None:
             last[0].outgoing = self._mark(last[0].outgoing)
-        try:
-            stored, is_supported = await engine.send_cross_shard(
-                home, last, replace(whole, participants=_listed(handles))
-            )
-            _require_support(engine, stored, is_supported=is_supported)
-            if handles and stored[0].shard != home:
-                # The topic was recreated on another shard, so the participants name the wrong coordinator shard.
-                engine.decide_soon(stored[:1], commit=False)
-                raise refusal_error(
-                    Error.QUEUE_COUNT_CHANGED, "A topic of the transaction was recreated on another shard."
-                )
-        except BaseException:
-            open_ids.discard(last[0].id)
-            raise
+        stored, is_supported = await engine.send_cross_shard(home, last, replace(whole, participants=_listed(handles)))
+        _require_support(engine, stored, is_supported=is_supported)
+        if handles and stored[0].shard != home:
+            # The topic was recreated on another shard, so the participants name the wrong coordinator shard.
+            engine.decide_soon(stored[:1], commit=False)
+            raise refusal_error(Error.QUEUE_COUNT_CHANGED, "A topic of the transaction was recreated on another shard.")
         return replace(stored[0], ids=tuple(item.future.result().id for item in items))
 
     async def _store_parts(self, frames: dict[int, list[list[Item]]], part: CrossShardRole) -> list[HalfHandle]:

@@ -5,6 +5,7 @@ import contextlib
 import socket
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partialmethod
 from pathlib import Path
 from typing import Any
 
@@ -75,8 +76,10 @@ async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on:
 
 
 @pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
-async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch):  # noqa: F811 - fixtures
-    """It drops its connection, so the guard sees no rollback."""
+@pytest.mark.parametrize("guard", [True, False])
+async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch, guard):  # noqa: F811 - fixtures
+    """It drops its connection without a rollback."""
+    monkeypatch.setattr(Kit, "client", partialmethod(Kit.client, guard=guard))
     monkeypatch.setattr(adapters, "roll_back", lambda session: session.invalidate())
     await test_a_manual_rollback_sends_nothing(kit, place, goes_on=True)
 
