@@ -9,7 +9,7 @@ import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field, fields, replace
 from functools import partial
 from pathlib import Path
 
@@ -433,8 +433,9 @@ class Runs:
                 cluster.url, "transactions", topic, work.body_bytes, work.in_flight, work.rate, options.seconds,
                 options.warm_up_s,
             )  # fmt: skip
-            # Leave out the empty fields, which an earlier release may not know.
-            line = json.dumps({name: value for name, value in asdict(offer).items() if value not in (None, "")})
+            # Leave out the fields that have their default, because an earlier release may not know them.
+            defaults = {each.name: each.default for each in fields(offer)}
+            line = json.dumps({name: value for name, value in asdict(offer).items() if value != defaults[name]})
         elif work.kind == "handler":
             command = module("benchmarks.handler", cluster.url, topic, work.stored, options.seconds, options.warm_up_s)
         elif work.kind in LONE_KINDS:
