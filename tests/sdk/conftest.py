@@ -18,6 +18,15 @@ from tests.support.tcp_proxy import TcpProxy
 Bank = Callable[[str], Path]
 
 
+@pytest.fixture(autouse=True)
+def without_certificate_bundle(request: pytest.FixtureRequest) -> Iterator[None]:
+    """PyMySQL would parse the system's certificates for each connection, which takes longer than many a test."""
+    with pytest.MonkeyPatch.context() as patch:
+        if request.node.get_closest_marker("needs_mariadb") or request.node.get_closest_marker("needs_mysql"):
+            patch.setenv("SSL_CERT_FILE", os.devnull)
+        yield
+
+
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """One node with short waits before and between checks."""

@@ -101,7 +101,7 @@ def maybe_crash(place, seed, mode):
 
 
 def check_books(place, ask):
-    # This waits for hundreds of handlers. Each that fails reconnects, and PyMySQL then loads all system certificates.
+    # This waits for hundreds of handlers, and each that fails reconnects.
     place.wait_until_idle(5 * WAIT_S)
     place.advance(60)
     place.wait_until_idle(WAIT_S)
