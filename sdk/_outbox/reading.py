@@ -51,12 +51,14 @@ _PAGE = (
 _NEXT_TOPIC = (
     "SELECT topic FROM tallymq_outbox WHERE producer_group = ? AND txn_id = '' AND topic > ? ORDER BY topic LIMIT 1"
 )
+# The sums are cast to text, because PyMySQL and aiomysql cannot read a DECIMAL with use_unicode=False.
 _UP_TO = (
-    "SELECT COUNT(*), SUM(row_id) FROM (SELECT row_id FROM tallymq_outbox WHERE row_id <= ? ORDER BY row_id LIMIT ?) "
-    "AS oldest"
+    "SELECT COUNT(*), CAST(SUM(row_id) AS CHAR(40)) "
+    "FROM (SELECT row_id FROM tallymq_outbox WHERE row_id <= ? ORDER BY row_id LIMIT ?) AS oldest"
 )
 _KEYS = (
-    "SELECT key_hash, SUM(CASE WHEN refusal IS NULL AND producer_group = ? AND txn_id = '' THEN row_id END), "
+    "SELECT key_hash, "
+    "CAST(SUM(CASE WHEN refusal IS NULL AND producer_group = ? AND txn_id = '' THEN row_id END) AS CHAR(40)), "
     "MIN(CASE WHEN refusal IS NULL AND producer_group <> ? THEN row_id END), "
     "MIN(CASE WHEN refusal IS NOT NULL OR txn_id > '' THEN row_id END) "
     "FROM tallymq_outbox WHERE key_hash IN ({}) AND row_id <= ? GROUP BY key_hash"

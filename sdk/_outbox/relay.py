@@ -204,16 +204,12 @@ class Relay:
                     continue
                 self._is_resting = not self._is_held_elsewhere and not (self._tenure and self._tenure.has_work)
             except TallyError as error:
-                level = self._level_of(error) if self._is_primary or not error.retryable else logging.INFO
+                level = self._level_of(error.name) if self._is_primary or not error.retryable else logging.INFO
                 log.log(level, "The outbox cannot be shipped now; its messages wait: %s", error)
                 self._failed = True
                 self._failures += 1
             except Exception as error:  # noqa: BLE001 - any driver error is retried
-                is_news = is_refusal(error) or (self._is_primary and not has_failed_before)
-                level = logging.WARNING if is_news else logging.INFO
-                log.log(
-                    level, "The outbox cannot be shipped from the database now: %s: %s", type(error).__name__, error
-                )
+                self._log_database_error(error, has_failed_before)
                 if has_failed_before:
                     # While the error lasts, wake-ups must not shorten the pause: each attempt opens a connection.
                     await asyncio.gather(self._pause(), asyncio.sleep(jitter(PAUSE_S)))
@@ -383,14 +379,22 @@ class Relay:
 
     def _skip(self, topic: str, error: TallyError, skip_s: float) -> None:
         """Skip a topic for `skip_s`, so that the rows of other topics can go first."""
-        log.log(self._level_of(error), "Messages of topic %s wait in the outbox: %s", topic, error)
+        log.log(self._level_of(error.name), "Messages of topic %s wait in the outbox: %s", topic, error)
         self._skipped_until[topic] = self._engine.loop.time() + skip_s
         self._engine.loop.call_later(skip_s, self._wake.set)
 
-    def _level_of(self, error: TallyError) -> int:
+    def _log_database_error(self, error: Exception, has_failed_before: bool) -> None:
+        """Log a failed round. A fallback's outbox is usually empty, so a single failure there is no warning."""
+        kind = type(error).__name__
+        level = self._level_of(kind) if self._is_primary or has_failed_before else logging.INFO
+        if is_refusal(error):
+            level = logging.WARNING
+        log.log(level, "The outbox cannot be shipped from the database now: %s: %s", kind, error)
+
+    def _level_of(self, kind: str) -> int:
         """Return the log level of an error: each kind is a warning once in WARN_S."""
-        if is_due := self._engine.loop.time() >= self._warn_times.get(error.name, 0.0):
-            self._warn_times[error.name] = self._engine.loop.time() + WARN_S
+        if is_due := self._engine.loop.time() >= self._warn_times.get(kind, 0.0):
+            self._warn_times[kind] = self._engine.loop.time() + WARN_S
         return logging.WARNING if is_due else logging.INFO
 
     async def _on_failure(self, failed: Sequence[Row], error: TallyError) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 
+import pymysql
 import pytest
 
 from tallymq import Tally
@@ -57,14 +58,33 @@ def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_fo
     assert [message.json() for message in place.messages("transfers")] == [1]
 
 
-def test_a_relay_that_cannot_use_the_database_warns_once(place, path, caplog):
+@pytest.mark.needs_mariadb
+def test_a_connection_that_cannot_read_decimals_finds_the_rows_to_ship(mariadb):
+    adapters.mariadb_bank(mariadb).prepare()
+    with pymysql.connect(host="127.0.0.1", port=mariadb.port, user="root", database="bank", use_unicode=False) as db:
+        adapter = adapter_of(db)
+        adapter.own(db)
+        drive(adapter, db, outbox.defer("other", [outgoing("transfers", "1", key="held")]))
+        drive(adapter, db, outbox.defer("bank", [outgoing("transfers", "2", key=key) for key in ("held", "free")]))
+        claimed = drive(adapter, db, leases.claim("mysql", "bank", "owner"))
+    assert [row.outgoing.key for row in claimed.rows] == [b"free"]
+
+
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [
+        pytest.param({}, ["WARNING", "INFO", "INFO"], id="outbox mode"),
+        pytest.param({"mode": "half", "fallback": "outbox"}, ["INFO", "WARNING", "INFO"], id="fallback"),
+    ],
+)
+def test_a_shipper_that_cannot_use_the_database_warns_but_not_in_each_round(place, path, caplog, options, expected):
     caplog.set_level("INFO", "tallymq")
 
     def levels():
         return [each.levelname for each in caplog.records if "cannot be shipped from the database" in each.message]
 
-    with client(place, path) as tally:
+    with client(place, path, **options) as tally:
         tally.start()
         ask(path, "DROP TABLE tallymq_relay")
-        wait_for("two failed rounds", lambda: len(levels()) >= 2, WAIT_S)
-    assert levels()[:2] == ["WARNING", "INFO"]
+        wait_for("three failed rounds", lambda: len(levels()) >= 3, WAIT_S)
+    assert levels()[:3] == expected
