@@ -14,12 +14,13 @@ import contextlib
 import logging
 import secrets
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 
 from tallymq._base.tasks import complete_all, stop_tasks
 from tallymq._db.checker import Checker
+from tallymq._db.errors import codes
 from tallymq._db.reach import Reach
 from tallymq._db.tables import is_refusal
 from tallymq._outbox import leases, reading, rows
@@ -94,7 +95,7 @@ class Relay:
         self._failed = False
         """Whether the last shipment failed at the broker, perhaps on only one of its shards."""
         self._failures = 0
-        self._warn_times: dict[str, float] = {}
+        self._warn_times: dict[Hashable, float] = {}
         self._skipped_until: dict[str, float] = {}
         """Skipped topics, each with the loop time at which it is tried again."""
         self._halves = HalfShipper(engine, checker, halves, cleaner, self._skipped_until)
@@ -384,14 +385,13 @@ class Relay:
         self._engine.loop.call_later(skip_s, self._wake.set)
 
     def _log_database_error(self, error: Exception, has_failed_before: bool) -> None:
-        """Log a failed round. A fallback's outbox is usually empty, so a single failure there is no warning."""
-        kind = type(error).__name__
-        level = self._level_of(kind) if self._is_primary or has_failed_before else logging.INFO
-        if is_refusal(error):
-            level = logging.WARNING
-        log.log(level, "The outbox cannot be shipped from the database now: %s: %s", kind, error)
+        """Log a failed round. A fallback's outbox is usually empty, so its first failure is logged at INFO."""
+        name = type(error).__name__
+        may_warn = self._is_primary or has_failed_before or is_refusal(error)
+        level = self._level_of((name, frozenset(codes(error)))) if may_warn else logging.INFO
+        log.log(level, "The outbox cannot be shipped from the database now: %s: %s", name, error)
 
-    def _level_of(self, kind: str) -> int:
+    def _level_of(self, kind: Hashable) -> int:
         """Return the log level of an error: each kind is a warning once in WARN_S."""
         if is_due := self._engine.loop.time() >= self._warn_times.get(kind, 0.0):
             self._warn_times[kind] = self._engine.loop.time() + WARN_S
