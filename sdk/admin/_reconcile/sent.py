@@ -22,7 +22,7 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.proto import timestamps
 
 PAGE = 5_000
-_UNIX_MS = re.compile(r"\s*\d{13}\s*")
+_UNIX_MS = re.compile(r"\s*(\d{13})(\.\d*)?\s*")
 """Some of these are also ISO 8601 to Python, which reads 1801011201234 as 12:34 on a day in 1801."""
 
 Keys = list[tuple[bytes, int | None]]
@@ -89,7 +89,11 @@ def _key(value: object) -> bytes:
 
 def _time_ms(value: object) -> int | None:
     """Read a time column. One without a zone is UTC."""
-    if isinstance(value, str) and not _UNIX_MS.fullmatch(value):
+    if isinstance(value, bytes):
+        value = value.decode(errors="replace")
+    if unix_ms := _UNIX_MS.fullmatch(str(value)):
+        value = unix_ms[1]
+    elif isinstance(value, str):
         with contextlib.suppress(ValueError, OverflowError):
             value = timestamps.of_column(" ".join(value.split()))
     if isinstance(value, datetime) and value.tzinfo is None:

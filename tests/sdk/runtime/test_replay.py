@@ -5,6 +5,7 @@ import sqlite3
 import time
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from decimal import Decimal
 
 import pytest
 
@@ -115,6 +116,14 @@ def test_a_senders_column_of_text_is_in_utc_however_it_is_spelled(clock):
     for text in ("2027-01-05 09:05", "2027-01-05 9:05", "2027-01-05  09:05", "2027-01-05_9:05", " 2027-01-05 09:05  "):
         assert column_time_ms(text) == datetime(2027, 1, 5, 9, 5, tzinfo=UTC).timestamp() * 1_000, text
     assert column_time_ms("1801011201234") == 1_801_011_201_234
+
+
+@pytest.mark.parametrize(
+    "value",
+    [Decimal(NOW_MS), Decimal(f"{NOW_MS}.250"), 1.7e12, f"{NOW_MS}.000", Decimal("1.7e9"), b"2023-11-14 22:13:20"],
+)
+def test_a_senders_time_is_read_in_each_type_that_a_driver_returns(value):
+    assert column_time_ms(value) == NOW_MS
 
 
 def test_times_are_read_as_people_write_them(clock):
