@@ -54,8 +54,8 @@ def test_the_go_code_of_protoc_and_buf_compiles(tmp_path):
 @pytest.mark.soak
 @pytest.mark.needs_java
 def test_the_java_code_of_all_public_files_compiles(tmp_path):
-    pom = (toolchains.EXAMPLES / "java" / "pom.xml").read_text("utf-8")
-    pom = pom.replace("${project.basedir}/../../proto", str(PROTO))
+    pom = (ROOT / "tests/proto/java/pom.xml").read_text("utf-8")
+    pom = pom.replace("${project.basedir}/../../../proto", str(PROTO))
     pom = pom.replace("<include>broker.proto</include>", "".join(f"<include>{name}</include>" for name in PUBLIC))
     (tmp_path / "pom.xml").write_text(pom, "utf-8")
     toolchains.compile_maven(tmp_path)
