@@ -159,7 +159,9 @@ def _exchange_messages(api: Api, name: str, *, answers_check: bool) -> None:
     group = f"topics/{name}/groups/{name}"
     (dead,) = wait_for("a message", lambda: api.call(f"POST {group}/receive?wait_ms=5000&max_messages=1")["messages"])
     api.call("POST nack", {"receipts": [dead["receipt"]], "dead_letter": True, "reason": "unwanted"})
-    assert [each["reason"] for each in api.call(f"GET {group}/dead-letters")["dead_letters"]] == ["unwanted"]
+    # The list comes from a replica that may lag.
+    letters = wait_for("the dead letter", lambda: api.call(f"GET {group}/dead-letters")["dead_letters"])
+    assert [each["reason"] for each in letters] == ["unwanted"], letters
     page = {}
     while after := api.call(f"POST {group}/dead-letters/redrive", page)["next"]:
         page = {"after": after}
