@@ -27,6 +27,7 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import AsyncTally, Message, Tally
 from tallymq.databases.schema import statements, table_names
 from tests.support.servers import MariaDb, Postgres
+from tests.support.waiting import wait_for
 
 with contextlib.suppress(ImportError):  # Only `make mysqlclient` installs it.
     import MySQLdb
@@ -69,6 +70,15 @@ class Bank:
             return [tuple(row) for row in cursor.fetchall()]
         finally:
             connection.close()
+
+    def wait_for_blocked_transaction(self) -> None:
+        """Return once any transaction waits for a lock."""
+        sql = {
+            "postgresql": "SELECT 1 FROM pg_locks WHERE NOT granted",
+            "mysql": "SELECT 1 FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'",
+        }[self.dialect]
+        # InnoDB refreshes innodb_trx only after 0.1 s without a reader.
+        wait_for("a blocked transaction", lambda: self.ask(sql), pause_s=0.2)
 
     def balance(self) -> int:
         """Return the account's balance."""

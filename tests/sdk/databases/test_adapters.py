@@ -20,7 +20,6 @@ from tallymq.memory import Broker, DeadLetter, SimulatedCrash
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit, delivered
 from tests.support.servers import MariaDb, Postgres
-from tests.support.waiting import wait_for
 
 WAIT_S = 60.0
 NAMES = [
@@ -281,12 +280,6 @@ async def test_a_stale_delivery_is_detected_after_its_key_lock_is_deleted(kit: K
     await given.worker.close(wait=True)
 
 
-WAITING = {
-    "psycopg": "SELECT count(*) FROM pg_locks WHERE NOT granted",
-    "pymysql": "SELECT count(*) FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'",
-}
-
-
 @pytest.mark.parametrize(
     "name",
     [
@@ -327,7 +320,7 @@ async def test_a_stale_delivery_waits_for_its_keys_running_handler_and_is_reject
     running = asyncio.create_task(next_one.handle([delivered(2, token=9)]))
     await asyncio.to_thread(in_handler.wait, WAIT_S)
     late = asyncio.create_task(given.handle(delivered(1, token=5)))
-    await asyncio.to_thread(wait_for, "the late one waiting", lambda: bank.ask(WAITING[name]) != [(0,)])
+    await asyncio.to_thread(bank.wait_for_blocked_transaction)
     go_on.set()
     assert await running
     with pytest.raises(StaleAttempt):

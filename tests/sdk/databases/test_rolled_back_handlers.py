@@ -24,9 +24,8 @@ from tallymq._inbox.claim import InboxClaim, RolledBack
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.adapters import Bank, Kit, delivered
-from tests.sdk.databases.test_adapters import WAIT_S, WAITING
+from tests.sdk.databases.test_adapters import WAIT_S
 from tests.support.servers import MariaDb, Postgres
-from tests.support.waiting import wait_for
 
 AUTOCOMMIT = {"isolation_level": "AUTOCOMMIT"}
 DJANGO = """
@@ -100,7 +99,7 @@ async def test_a_handler_that_catches_a_deadlock_is_not_acknowledged(mariadb: Ma
     def handler(_message: Message, db: pymysql.Connection) -> None:
         adapters.on_cursor(db, adapters.ADD + "100 WHERE id = 'it'")
         in_handler.set()
-        wait_for("the other waiting", lambda: bank.ask(WAITING["pymysql"]) != [(0,)])
+        bank.wait_for_blocked_transaction()
         with pytest.raises(pymysql.OperationalError, match="Deadlock"):
             adapters.on_cursor(db, "INSERT INTO account VALUES ('other', 0)")
 

@@ -22,10 +22,9 @@ from tallymq._db.guard.undone import has_undone
 from tallymq.memory import Broker
 from tests.sdk import adapters
 from tests.sdk.adapters import ADD, Bank, Kit
-from tests.sdk.databases.test_adapters import WAITING, Running, bank_of, place  # noqa: F401 - fixtures
+from tests.sdk.databases.test_adapters import Running, bank_of, place  # noqa: F401 - fixtures
 from tests.sdk.databases.test_django import MARIADB, POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.support.servers import Postgres
-from tests.support.waiting import wait_for
 
 TAKE = "UPDATE account SET balance = balance - 100 WHERE id = 'it'"
 UNDOES = "INSERT OR ROLLBACK INTO account VALUES ('it', 0)"
@@ -68,7 +67,7 @@ def undoing(bank: Bank) -> Iterator[Undo]:
 
         def undo() -> str:
             waiting.start()
-            wait_for("the other waiting", lambda: bank.ask(WAITING["pymysql"]) != [(0,)])
+            bank.wait_for_blocked_transaction()
             return DEADLOCKS
 
         try:
