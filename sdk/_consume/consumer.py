@@ -21,7 +21,6 @@ from tallymq._consume.handlers import ConsumerSpec, Outcome, Worker, describe_er
 from tallymq._consume.inbox_outage import HandlingCancelled, InboxOutage, RunAlone
 from tallymq._consume.isolation import Isolation, Slot
 from tallymq._consume.leases import Nack, cut_reason
-from tallymq._consume.pool_share import PoolShare
 from tallymq._consume.received import Work
 from tallymq._db.tables import probe
 from tallymq._produce.engine import Engine
@@ -36,6 +35,10 @@ BISECT_MISSES_MAX = 2
 """After so many failures or duplicates in a row, the messages of a bisected batch run alone until one is applied."""
 SLOW_WARNING_INTERVAL_S = 60.0
 DELAY_MS_MAX = 86_400_000
+_POOL_HINT = (
+    ". If the handler waits for a second connection, handlers may hold the whole pool: read through `db`, or give the "
+    "pool more connections than the total `concurrency`"
+)
 
 
 class Consumer:
@@ -43,7 +46,7 @@ class Consumer:
 
     streams = 1
 
-    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation, share: PoolShare | None) -> None:
+    def __init__(self, engine: Engine, spec: ConsumerSpec, isolation: Isolation) -> None:
         self._cluster = cluster = engine.cluster
         self._spec = spec
         self._isolation = isolation
@@ -55,7 +58,7 @@ class Consumer:
         self._tasks: list[asyncio.Task[None]] = []
         self._closing = False
         self._slow_warning_time = 0.0
-        self._outage = InboxOutage(spec, share)
+        self._outage = InboxOutage(spec)
         self._groups = GroupCommit(spec)
         self._failures = FinalFailures(engine, spec)
         self._busy = 0
@@ -266,13 +269,15 @@ class Consumer:
         now = self._cluster.loop.time()
         if worker.reached_handler and not self._spec.broadcast and now >= self._slow_warning_time:
             self._slow_warning_time = now + SLOW_WARNING_INTERVAL_S
+            source = self._spec.source
             log.warning(
                 "The handler of %s, group %s, has been running on message %s for longer than lease_s (%g s). Its lease "
-                "is being extended. Raise lease_s if this is normal, or set handler_timeout_s to give such calls up",
+                "is being extended. Raise lease_s if this is normal, or set handler_timeout_s to give such calls up%s",
                 self._spec.topic,
                 self._spec.group,
                 work.message.id,
                 self._spec.lease_ms / 1000,
+                _POOL_HINT if source is not None and source.pooled else "",
             )
 
     async def close(self, timeout_s: float) -> None:

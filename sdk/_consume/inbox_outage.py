@@ -16,7 +16,6 @@ from collections.abc import Callable, Sequence
 from tallymq._base.backoff import backoff_s
 from tallymq._base.mailbox import CanWait
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
-from tallymq._consume.pool_share import PoolShare
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.horizon import Pruned
 from tallymq._inbox.inbox import ConnectionLost, SendFailed
@@ -62,9 +61,8 @@ class InboxOutage:
     Each worker probes the database over its own connection, so a worker that hangs blocks no other worker.
     """
 
-    def __init__(self, spec: ConsumerSpec, share: PoolShare | None) -> None:
+    def __init__(self, spec: ConsumerSpec) -> None:
         self._spec = spec
-        self._share = share
         self._waiting = 0
         self._warn_time = 0.0
         self._closing = asyncio.Event()
@@ -86,8 +84,8 @@ class InboxOutage:
         refused = retries = 0
         while True:
             try:
-                is_new = await self._call(worker, messages, is_lost, can_wait)
-            except (HandlingCancelled, SplitBatch, StaleAttempt, Pruned):
+                is_new = await worker.handle(messages, can_wait)
+            except (SplitBatch, StaleAttempt, Pruned):
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
                 self._warn(_WAITS[type(error)], error)
@@ -109,17 +107,6 @@ class InboxOutage:
                 await self._pause(retries - 1, is_lost)
             retries += 1
             await self._wait(worker, messages[0], is_lost)
-
-    async def _call(
-        self, worker: Worker, messages: Sequence[Message], is_lost: Callable[[], bool], can_wait: CanWait | None
-    ) -> bool:
-        if self._share is None or not self._share.is_limited:
-            return await worker.handle(messages, can_wait)
-        async with self._share.permit(self._spec.lease_ms / 1000):
-            if self._closing.is_set() or is_lost():
-                raise HandlingCancelled
-            # Without `can_wait`, because another worker waits for the loop to notice the call's end.
-            return await worker.handle(messages)
 
     def _count_loss(self, messages: Sequence[Message], error: ConnectionLost) -> bool:
         """Count a lost connection for each message, and return whether any has now become a suspect.

@@ -19,12 +19,10 @@ from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
-from tallymq._consume.pool_share import PoolShare
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._db.checker import HANGING_MAX, Checker
 from tallymq._db.identity import Identity
 from tallymq._db.sources import Source
-from tallymq._db.sources.source import Pool
 from tallymq._db.status import StatusChecker
 from tallymq._db.tables import probe
 from tallymq._inbox.claim import probe_inbox
@@ -137,7 +135,6 @@ class Runtime:
             self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
-        self._pool_shares: dict[Pool, PoolShare] = {}
         self._upkeep = Upkeep(self.cluster)
         self._started: dict[int, Consuming] = {}
         self._pullers: set[Puller] = set()
@@ -204,21 +201,12 @@ class Runtime:
                 sender = self._registry._sender(self, spec.source)
                 interceptor = self._registry._interceptor(spec)
                 spec = replace(spec, sender=sender, interceptor=interceptor)
-                share = self._pool_share(spec)
-                make = partial(Consumer, self.engine, spec, self._isolation, share)
+                make = partial(Consumer, self.engine, spec, self._isolation)
                 consumer = interceptor.consumer(make, self.engine, self._checker)
                 await consumer.start(deadline)
                 self._started[number] = consumer
                 if spec.source is not None and self._closing is None:
                     self._upkeep.add(spec.source, spec.group, spec.topic)
-
-    def _pool_share(self, spec: ConsumerSpec) -> PoolShare | None:
-        if spec.source is None or (pool := spec.source.pool) is None:
-            return None
-        share = self._pool_shares.setdefault(pool, PoolShare(pool))
-        consumers = self._registry.consumers
-        share.workers = sum(each.concurrency for each in consumers if each.source and each.source.pool == pool)
-        return share
 
     async def pull(self, spec: PullSpec) -> Puller:
         """Start the engine's side of one receive(). Raises TallyError."""

@@ -11,14 +11,13 @@ from typing import Any
 
 from sqlalchemy import create_engine, event
 from sqlalchemy.engine import Engine, make_url
-from sqlalchemy.pool import QueuePool
 from sqlalchemy.util import greenlet_spawn
 
 from tallymq._db import url_options, urls
 from tallymq._db.adapter import DRIVERS, Adapter, packages_of
 from tallymq._db.sources import mysql_tls
 from tallymq._db.sources.by_url import MEMORY, in_memory, require_installed
-from tallymq._db.sources.source import Pool, Source
+from tallymq._db.sources.source import Source
 from tallymq._sqlalchemy.scoped import PinningRegistry, is_scoped
 from tallymq.exceptions import ConfigurationError
 
@@ -28,15 +27,12 @@ _MYSQL_FAMILIES = {"mysql", "mariadb"}
 def from_object(where: Any) -> Source:
     """Return the source of an engine, a session maker or a scoped session. Raises ConfigurationError."""
     if hasattr(where, "connect") and hasattr(where, "dialect"):
-        source = _from_engine(where)
-        source.pool = _pool_of(where)
-        return source
+        return _from_engine(where)
     if is_scoped(where):
         return _from_scoped(where)
     if callable(where):
         source = Source(where, pooled=True)
         source.engine_source = partial(_from_bind, where)
-        source.pool = _pool_of(getattr(where, "kw", {}).get("bind"))
         return source
     raise ConfigurationError("From SQLAlchemy, give an engine or a session maker.")
 
@@ -51,22 +47,10 @@ def _from_scoped(scoped: Any) -> Source:
         application = Application(extension, registry)
         source.around_transaction = application.around_transaction
         source.engine_source = partial(_from_later_engine, application.engine)
-        source.pool = Pool(id(extension), lambda: _pool_size(application.engine()))
     else:
         source.around_transaction = registry.around_transaction
         source.engine_source = partial(_from_bind, scoped.session_factory)
-        source.pool = _pool_of(getattr(scoped.session_factory, "kw", {}).get("bind"))
     return source
-
-
-def _pool_of(engine: Any) -> Pool:
-    return Pool(id(engine), partial(_pool_size, engine))
-
-
-def _pool_size(engine: Any) -> int:
-    pool = getattr(engine, "pool", None)
-    overflow: int = getattr(pool, "_max_overflow", -1)
-    return pool.size() + overflow if isinstance(pool, QueuePool) and overflow >= 0 else 0
 
 
 def _from_bind(make_session: Callable[[], Any]) -> Source:

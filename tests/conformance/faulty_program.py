@@ -91,4 +91,4 @@ async def faulty_service(settings: Command, pool: Any) -> AsyncIterator[Callable
 
 
 if __name__ == "__main__":
-    asyncio.run(serve(faulty_service))
+    asyncio.run(serve(faulty_service, lacks=[]))

@@ -119,10 +119,10 @@ async def read_commands(control: asyncio.Queue[Command]) -> None:
     os._exit(0)
 
 
-async def serve(service: Callable[[Command, Any], AbstractAsyncContextManager]) -> None:
+async def serve(service: Callable[[Command, Any], AbstractAsyncContextManager], lacks: list[str]) -> None:
     control: asyncio.Queue[Command] = asyncio.Queue()
     tasks = {"stdin": asyncio.create_task(read_commands(control))}
-    emit("hello", lacks=[])
+    emit("hello", lacks=lacks)
     while settings := await control.get():
         async with open_pool(settings) as pool, service(settings, pool) as transact:
             emit("started")
@@ -136,4 +136,4 @@ async def serve(service: Callable[[Command, Any], AbstractAsyncContextManager]) 
 
 if __name__ == "__main__":
     logging.basicConfig()
-    asyncio.run(serve(sdk_service))
+    asyncio.run(serve(sdk_service, lacks=["pool"]))

@@ -8,7 +8,7 @@ from typing import Any
 
 from tallymq._base.clock import monotonic
 from tallymq._db.adapter import Adapter, adapter_of
-from tallymq._db.sources.source import Pool, Source
+from tallymq._db.sources.source import Source
 from tallymq._db.steps import Statement, number
 from tallymq.exceptions import ConfigurationError
 
@@ -28,7 +28,6 @@ def from_asyncpg_pool(pool: Any) -> Source:
         return connection
 
     source = Source(pool.acquire, lambda _adapter, connection: pool.release(connection), pooled=True)
-    source.pool = _pool_of(pool, "_maxsize")
     if hasattr(pool, "_get_new_connection"):
         source.unpooled = Source(connect)
     return source
@@ -62,7 +61,6 @@ def from_psycopg_pool(pool: Any) -> Source:
 
     is_async = inspect.iscoroutinefunction(pool.getconn)
     source = Source(pool.getconn, give_back_async if is_async else give_back, pooled=True)
-    source.pool = _pool_of(pool, "max_size")
     if hasattr(pool, "_connect"):
         source.unpooled = Source(connect_async if is_async else connect)
     return source
@@ -97,14 +95,9 @@ def from_psycopg2_pool(pool: Any) -> Source:
             pool.putconn(connection)
 
     source = Source(take, give_back, pooled=True)
-    source.pool = _pool_of(pool, "maxconn")
     if hasattr(pool, "_kwargs"):
         source.unpooled = Source(lambda: psycopg2.connect(*pool._args, **pool._kwargs))
     return source
-
-
-def _pool_of(pool: Any, size_attribute: str) -> Pool:
-    return Pool(id(pool), lambda: getattr(pool, size_attribute, None) or 0)
 
 
 def _detach_from_pool(connection: Any) -> Any:
@@ -155,7 +148,6 @@ def from_aiomysql_pool(pool: Any) -> Source:
 
     source = Source(pool.acquire, give_back, pooled=True)
     source.open_own = open_own
-    source.pool = _pool_of(pool, "maxsize")
     if hasattr(pool, "_conn_kwargs"):
         source.unpooled = Source(connect)
     return source

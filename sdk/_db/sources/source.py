@@ -5,7 +5,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from dataclasses import dataclass, field
 from typing import Any
 
 from tallymq._db.adapter import Adapter, adapter_of
@@ -15,15 +14,6 @@ from tallymq.exceptions import ConfigurationError
 
 def _no_context() -> AbstractContextManager[Callable[[], None]]:
     return nullcontext(lambda: None)
-
-
-@dataclass(frozen=True)
-class Pool:
-    """An application's pool. Sources that use the same pool have equal values."""
-
-    identity: int
-    size: Callable[[], int] = field(compare=False)
-    """Returns the most connections that the pool lends at once, or 0 if there is no known limit."""
 
 
 class Source:
@@ -42,8 +32,6 @@ class Source:
         """Closes a connection or returns it to its pool. With an async adapter the result is awaitable."""
         self.pooled = pooled
         """True if opening is cheap, so that connections should be returned at once."""
-        self.pool: Pool | None = None
-        """Set if the application can take connections from the same pool."""
         self.on_kept: Callable[[Any], object] | None = None
         """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
         self.set_up: Callable[[], Plain] | None = None
