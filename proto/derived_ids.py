@@ -12,6 +12,8 @@ import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import xxhash
+
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import DERIVED_HEADER, REPAIR_HEADER, derived_value
 
@@ -42,6 +44,11 @@ class Derivation(NamedTuple):
         record.headers.add(name=DERIVED_HEADER, value=derived_value(identity, topic, record).encode())
         if self.repair_ms:
             record.headers.add(name=REPAIR_HEADER, value=b"%d" % self.repair_ms)
+
+
+def derived_hash(key_hash: int, body: bytes) -> int:
+    """Return the hash by which an inbox compares messages with one derived id. It is negative, unlike an offset."""
+    return ~(xxhash.xxh64_intdigest(body, key_hash) >> 2)
 
 
 def cause_text(group: str, identifier: str, repair_ms: int) -> str:

@@ -6,10 +6,9 @@ import logging
 from collections.abc import Sequence
 from typing import NamedTuple
 
-import xxhash
-
 from tallymq._db.steps import Plain, Statement, number
 from tallymq._inbox.claim import Stored
+from tallymq.proto.derived_ids import derived_hash
 from tallymq.types import Message
 
 log = logging.getLogger("tallymq")
@@ -28,7 +27,7 @@ class _Content(NamedTuple):
 
     @classmethod
     def of(cls, message: Message) -> _Content:
-        return cls(message.topic, message.queue, ~(xxhash.xxh64_intdigest(message.body, message.key_hash) >> 2))
+        return cls(message.topic, message.queue, derived_hash(message.key_hash, message.body))
 
 
 def rows_of(messages: Sequence[Message]) -> list[tuple[str, Stored]]:
@@ -51,7 +50,7 @@ def warn_if_different(group: str, duplicate: Message) -> Plain:
     if found.rows and number(found.rows[0][0]) != _Content.of(duplicate).offset:
         log.warning(
             "Group %s skips message %s of %s, which a handler published again, although its key or body differs from "
-            "the copy that was applied",
+            "the copy that was applied. If that handler ran only once, it has repeated a number in derived_from",
             group,
             duplicate.id,
             duplicate.topic,

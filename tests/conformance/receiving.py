@@ -5,13 +5,14 @@ import time
 import xxhash
 
 from tallymq.proto import broker_pb2
+from tallymq.proto.derived_ids import cause_text
 from tallymq.proto.headers import DERIVED_HEADER, INBOX_PRUNED, REPAIR_HEADER, derived_value
 from tallymq.proto.messaging_pb2 import Record
 from tests.conformance.broker import QUEUES, label_of
 from tests.conformance.program import ProgramError, Transaction
 from tests.conformance.rig import CHECK_AFTER_MS, STEPS_MAX, Rig, expect, scenario
 from tests.conformance.sending import BAD_STATEMENT, play
-from tests.support.waiting import DEADLINE_S
+from tests.support.waiting import DEADLINE_S, wait_for
 
 LEASE_MS = 5_000
 """Short enough to wait for, and long enough to be renewed in time on a busy machine."""
@@ -289,6 +290,23 @@ def a_repair_after_a_restore_does_not_pay_the_next_service_twice(rig: Rig) -> No
     expect("the payments", len(rig.database.effects()), 2)
     has_time = [bool(message.first_copy_time_ms) for message in broker.stored(broker.outgoing)]
     expect("which copies have a repair time", has_time, [False, False, True, True])
+
+
+@scenario("repairs")
+def a_skipped_copy_that_differs_is_logged(rig: Rig) -> None:
+    broker = rig.broker
+    derived_from = f"{cause_text('shop', 'a' * 32, 0)}:1"
+    for label in ("first", "first", "other"):
+        body = f'{{"label": "{label}"}}'.encode()
+        message = broker_pb2.Message(topic=broker.incoming, key="k", body=body, derived_from=derived_from)
+        broker.stub.Send(broker_pb2.SendRequest(messages=[message]), timeout=DEADLINE_S)
+    rig.start()
+    rig.drain()
+    rig.expect_handled("first")
+    first, _, other = broker.stored(broker.incoming)
+    hashes = rig.database.run(f"SELECT queue_offset FROM tallymq_inbox WHERE message_id = '{first.outbox_id}'")
+    expect("the hash in the row of the derived id", hashes, [int(first.derived_hash)])
+    wait_for("a warning with the skipped message's id", lambda: other.id.encode() in rig.program.log.read_bytes())
 
 
 @scenario("small-pools", feature="pool")

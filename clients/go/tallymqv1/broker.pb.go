@@ -1023,7 +1023,10 @@ type ReceivedMessage struct {
 	Suspect         bool                   `protobuf:"varint,21,opt,name=suspect,proto3" json:"suspect,omitempty"`                                            // With refund_expired: an earlier lease of this message ran out.
 	// For `derived_from` in the messages that the handler publishes. Opaque, and needs no escaping in JSON. Empty from
 	// Read, and from a server before 0.5.0.
-	Cause         string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
+	Cause string `protobuf:"bytes,22,opt,name=cause,proto3" json:"cause,omitempty"`
+	// Set if a handler published it uncompressed: a hash of its key and body, as a negative 64-bit decimal. An inbox
+	// stores it in the row of `outbox_id`, and warns if a later copy has another.
+	DerivedHash   string `protobuf:"bytes,23,opt,name=derived_hash,json=derivedHash,proto3" json:"derived_hash,omitempty"`
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1209,6 +1212,13 @@ func (x *ReceivedMessage) GetSuspect() bool {
 func (x *ReceivedMessage) GetCause() string {
 	if x != nil {
 		return x.Cause
+	}
+	return ""
+}
+
+func (x *ReceivedMessage) GetDerivedHash() string {
+	if x != nil {
+		return x.DerivedHash
 	}
 	return ""
 }
@@ -1738,7 +1748,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0erefund_expired\x18\f \x01(\bR\rrefundExpired\x12'\n" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xee\x05\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\x91\x06\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -1762,7 +1772,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\bpriority\x18\x13 \x01(\rR\bpriority\x12+\n" +
 	"\x12first_copy_time_ms\x18\x14 \x01(\x03R\x0ffirstCopyTimeMs\x12\x18\n" +
 	"\asuspect\x18\x15 \x01(\bR\asuspect\x12\x14\n" +
-	"\x05cause\x18\x16 \x01(\tR\x05cause\x12\x17\n" +
+	"\x05cause\x18\x16 \x01(\tR\x05cause\x12!\n" +
+	"\fderived_hash\x18\x17 \x01(\tR\vderivedHash\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -114,6 +114,8 @@ class Received(StoredMessage, frozen=True):
     """Whether an earlier lease ran out and was refunded, so that the message may be what kills its consumers."""
     cause: str = ""
     """For `derived_from` in the messages that its handler publishes. Empty without a group."""
+    derived_hash: str = ""
+    """If a handler published it uncompressed: the hash of its key and body that an inbox compares, in decimal."""
 
 
 class Read(Struct, frozen=True):

@@ -14,8 +14,8 @@ from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, ch
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Delivered
 from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
-from tallymq.proto.derived_ids import REPEATED, cause_text, derivation_of
-from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, first_copy_time_ms, inbox_id, outbox_id
+from tallymq.proto.derived_ids import REPEATED, cause_text, derivation_of, derived_hash
+from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, derived_id, first_copy_time_ms, inbox_id, outbox_id
 from tallymq.service.core.shares.time_slices import SLICE_S, TimeSlices
 from tallymq.service.core.simple.model import MESSAGES_MAX, Extras, Message, Received, StoredMessage
 from tallymq.service.core.simple.tokens import Tokens
@@ -178,7 +178,16 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
             suspect=delivered.suspect,
             cause=cause_text(group, second_id or own_id, repair_ms) if group else "",
+            derived_hash=_derived_hash(topic, record) if second_id else "",
         )
+
+
+def _derived_hash(topic: str, record: messaging_pb2.Record) -> str:
+    # The hash is that of the original body. Only the libraries compress, and they cannot repeat a number.
+    if record.compression or not derived_id(topic, record):
+        return ""
+    key_hash = xxhash.xxh64_intdigest(record.key) if record.key else 0
+    return str(derived_hash(key_hash, record.body))
 
 
 def plain_size(message: StoredMessage) -> int:

@@ -123,6 +123,7 @@ class ReceivedMessage(CheckedMessage):
     first_copy_time_ms: int
     suspect: bool
     cause: str
+    derived_hash: str
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:

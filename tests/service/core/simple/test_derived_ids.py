@@ -33,6 +33,15 @@ async def test_a_misused_cause_is_refused(stub):
     assert await receive(stub) == []
 
 
+async def test_the_hash_tells_messages_with_one_derived_id_apart(stub):
+    for key, body in (("", "a"), ("", "a"), ("", "b"), ("k", "a")):
+        await send(stub, message(body, key=key, derived_from=f"{CAUSE}:1"))
+    await send(stub, message("not derived"))
+    received = await receive_all(stub, 5)
+    assert len({each.derived_hash for each in received if each.outbox_id}) == 3
+    assert [each.derived_hash for each in received if not each.outbox_id] == [""]
+
+
 async def test_calls_may_alternate_with_those_of_an_older_server(stub):
     await send(stub, message(headers={"z": "1"}), request_id="r")
     assert (await send(stub, message(headers={"z": "1"}, derived_from=f"{CAUSE}:1"), request_id="r")).duplicate
