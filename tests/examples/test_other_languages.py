@@ -1,6 +1,7 @@
 """What the conformance suite leaves out: the Node.js bank behind a proxy, beside Python, and with its ORMs."""
 
 import os
+import shutil
 import subprocess
 from contextlib import ExitStack
 from datetime import UTC, datetime
@@ -174,6 +175,31 @@ def test_the_example_is_linted_and_its_lock_file_names_no_registry():
     toolchains.build_node()
     toolchains.run(NODE_EXAMPLE, "npm", "run", "lint")
     assert '"resolved"' not in (NODE_EXAMPLE / "package-lock.json").read_text("utf-8")
+
+
+def test_the_build_refuses_a_query_without_await(tmp_path):
+    toolchains.build_node()
+    toolchains.build_node("build:orms")
+    for name in ("package.json", "tsconfig.json", ".oxlintrc.json"):
+        shutil.copy(NODE_EXAMPLE / name, tmp_path)
+    (tmp_path / "node_modules").symlink_to(NODE_EXAMPLE / "node_modules")
+    shutil.copytree(NODE_EXAMPLE / "orms/generated", tmp_path / "src/generated")
+    head = [
+        'import type { NodePgDatabase } from "drizzle-orm/node-postgres";',
+        'import type { PgTable } from "drizzle-orm/pg-core";',
+        'import type { Prisma } from "./generated/client.js";',
+        "declare const drizzle: NodePgDatabase, table: PgTable, prisma: Prisma.TransactionClient;",
+    ]
+    mistakes = [
+        form.format(query)
+        for query in ("drizzle.delete(table)", "prisma.account.deleteMany()")
+        for form in ("{};", "void {};", "[1].forEach(async () => await {});", "await [1].map(() => {});")
+    ]
+    (tmp_path / "src/mistakes.ts").write_text("\n".join(head + mistakes), "utf-8")
+    with pytest.raises(RuntimeError) as refusal:
+        toolchains.run(tmp_path, "npm", "run", "--ignore-scripts", "build", "--", "--format=unix")
+    for line, mistake in enumerate(mistakes, len(head) + 1):
+        assert f"mistakes.ts:{line}:" in str(refusal.value), mistake
 
 
 def test_drizzle_and_prisma_work_and_cannot_leave_the_transaction(bank, cluster, postgres):

@@ -3,7 +3,7 @@ import { createInterface } from "node:readline";
 import { PassThrough } from "node:stream";
 import type { Pool } from "pg";
 import type { Sql } from "./tallymq/database.js";
-import { describe } from "./tallymq/errors.js";
+import { describe, report } from "./tallymq/errors.js";
 import {
   BrokerConnection,
   createPool,
@@ -110,8 +110,8 @@ for await (const line of createInterface({ input: process.stdin })) {
   const command: Command = JSON.parse(line);
   if (command.command === "start") service = start(command);
   else if (!service) throw new Error("no service has been started");
-  else if (command.command === "stop") void stop(service.tally, service.pool);
-  else if (command.command === "begin") void send(service.tally, command.id);
+  else if (command.command === "stop") stop(service.tally, service.pool).catch(report);
+  else if (command.command === "begin") send(service.tally, command.id).catch(report);
   else transactions.get(command.id)?.write(command);
 }
 process.exit();

@@ -20,7 +20,7 @@ export function consume(context: Context, topic: string, work: Work): Promise<vo
   return repeat(stopping, async () => {
     const [message] = (await broker.call("Receive", { topic, consumerGroup: group, ...options })).messages;
     if (!message) return;
-    const renew = () => broker.call("Extend", { receipts: [message.receipt], leaseMs }).catch(report);
+    const renew = () => void broker.call("Extend", { receipts: [message.receipt], leaseMs }).catch(report);
     const renewal = setInterval(renew, leaseMs / 3);
     await isolateSuspects(message, leaseMs, () => deliver(context, message, work)).finally(() =>
       clearInterval(renewal),
@@ -41,7 +41,7 @@ async function isolateSuspects({ suspect }: Received, waitMsMax: number, run: ()
   const delivery = { suspect, done: earlier.length > 0 ? wait().then(run) : run() };
   deliveries.add(delivery);
   // A suspect that hangs has had its time alone after its own wait and one more.
-  if (suspect) void setTimeout(2 * waitMsMax, null, { ref: false }).then(() => deliveries.delete(delivery));
+  if (suspect) globalThis.setTimeout(() => deliveries.delete(delivery), 2 * waitMsMax).unref();
   await delivery.done.finally(() => deliveries.delete(delivery));
 }
 
