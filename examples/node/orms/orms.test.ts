@@ -21,6 +21,7 @@ after(() => pool.end());
 
 const OWN_TRANSACTION = /TallyMQ begins and ends this transaction/;
 const SECOND_CONNECTION = /a second connection/;
+const OUTSIDE = /wrote outside its transaction.*UPDATE account/;
 const TOO_LATE = /an await is missing/;
 
 type Add<Db> = (db: Db, id: string, amount: number) => Promise<unknown>;
@@ -197,3 +198,94 @@ test("a prepare whose reply is lost is rolled back without a check", async (t) =
   ]);
   await assert.rejects(call("Commit", lost), /ALREADY_ROLLED_BACK/);
 });
+
+const CREDIT = "UPDATE account SET balance = balance + 1 WHERE id = 'hanmeimei'";
+
+/** Returns the money that has appeared without a debit, and removes it. */
+async function takeSurplus(): Promise<number> {
+  const [{ surplus }] = (await pool.query("SELECT SUM(balance)::int - 2000 AS surplus FROM account")).rows;
+  await pool.query("UPDATE account SET balance = balance - $1 WHERE id = 'hanmeimei'", [surplus]);
+  return surplus;
+}
+
+function captureLog(t: TestContext): () => string {
+  const log = t.mock.method(console, "error", () => {});
+  return () => log.mock.calls.flatMap((call) => call.arguments).join();
+}
+
+function testOrm<Db>(
+  name: string,
+  open: (pool: pg.Pool) => Database<Db>,
+  on: (pool: pg.Pool) => Db,
+  run: (db: Db, sql: string) => Promise<unknown>,
+) {
+  const start = (t: TestContext, ownPool = pool) => {
+    const tally = new Tally({ group: "orms", database: open(ownPool), leaseMs: 600_000 });
+    t.after(() => tally.close());
+    return tally;
+  };
+  /** Returns the rest of a task that the current callback has not awaited. */
+  const creditLater = (db: Db) => AsyncResource.bind(() => run(db, CREDIT).catch(() => {}));
+
+  for (const through of ["db", "the pool"]) {
+    test(`${name}: a write through ${through} during Prepare fails the transaction`, async (t) => {
+      const tally = start(t);
+      const { broker } = tally.context;
+      const call = broker.call.bind(broker);
+      const sending = tally.transaction(async (db, publish) => {
+        await run(db, CREDIT);
+        publish("credits", 0);
+        const credit = creditLater(through === "db" ? db : on(pool));
+        broker.call = async (method, request) => {
+          if (method === "Prepare") await credit();
+          return call(method, request);
+        };
+      });
+      const outcome = await sending.catch(describe);
+      assert.equal(await takeSurplus(), 0);
+      assert.match(String(outcome), through === "db" ? TOO_LATE : SECOND_CONNECTION);
+    });
+
+    test(`${name}: a write through ${through} after the commit is logged`, async (t) => {
+      const log = captureLog(t);
+      const credit = await start(t).transaction(async (db) => creditLater(through === "db" ? db : on(pool)));
+      await credit();
+      assert.equal(await takeSurplus(), through === "db" ? 0 : 1);
+      assert.match(log(), through === "db" ? /an await is missing|committed transaction/ : OUTSIDE);
+    });
+  }
+
+  test(`${name}: of another pool's statements, only the callback's write to this database is logged`, async (t) => {
+    const log = captureLog(t);
+    const second = new pg.Pool({ ...config, max: 1 });
+    const elsewhere = new pg.Pool({ connectionString: new URL("template1", config.connectionString).href });
+    t.after(() => Promise.all([second.end(), elsewhere.end()]));
+    const tally = start(t);
+    const held = await second.connect();
+    const unrelated = second.query(CREDIT);
+    await tally.transaction(async () => {
+      held.release();
+      await unrelated;
+      await run(on(second), "SELECT 'DELETE FROM account' FROM account FOR UPDATE");
+      await run(on(elsewhere), "CREATE TEMP TABLE note (n int)");
+      await run(on(elsewhere), "INSERT INTO note VALUES (1)");
+    });
+    assert.equal(log(), "");
+    await tally.transaction(async () => run(on(second), CREDIT));
+    assert.equal(await takeSurplus(), 2);
+    assert.match(log(), OUTSIDE);
+  });
+}
+
+testOrm<NodePgDatabase>(
+  "Drizzle",
+  withDrizzle,
+  (pool) => drizzle(pool),
+  (db, text) => db.execute(text),
+);
+testOrm(
+  "Prisma",
+  withPrisma,
+  (pool) => new PrismaClient({ adapter: new PrismaPg(pool) }),
+  (db, text) => db.$executeRawUnsafe(text),
+);

@@ -1,7 +1,7 @@
 // Database transactions, with pg or with an ORM.
 import pg from "pg";
 import { ConnectionLost, OutcomeUnknown } from "./errors.js";
-import { lend, Scope, scopes } from "./pool.js";
+import { lend, type Scope, scopes } from "./pool.js";
 
 /** Runs a statement in a transaction, and returns its rows. */
 export type Sql = <Row>(text: string, ...values: unknown[]) => Promise<Row[]>;
@@ -56,13 +56,12 @@ export async function transact<Db, T>(database: Database<Db>, work: (db: Db, sql
 }
 
 /** Runs the application's code, and throws unless it has stayed in the transaction and left it intact. */
-export async function confine<T>(sql: Sql, code: (scope: Scope) => Promise<T>): Promise<T> {
-  const scope = new Scope();
+export async function confine<T>(scope: Scope, sql: Sql, code: () => Promise<T>): Promise<T> {
   const result = await scopes.run(scope, async () => {
     try {
       await sql(FORBID_COMMIT);
-      if (!scope.hasConnection) scope.refuse("the database must use the pool from createPool");
-      return await code(scope);
+      if (!scope.connection) scope.refuse("the database must use the pool from createPool");
+      return await code();
     } finally {
       scope.isOpen = false;
     }

@@ -1,24 +1,32 @@
 // A connection pool that keeps the application, and its ORM, inside the transaction that it was given.
-import { AsyncLocalStorage } from "node:async_hooks";
+import { AsyncLocalStorage, AsyncResource } from "node:async_hooks";
 import pg from "pg";
+import { report } from "./errors.js";
 
 const COMMENTS_AND_QUOTES = /--.*|\/\*[\s\S]*?\*\/|'[^']*'|"[^"]*"|(\$\w*\$)[\s\S]*?\1/g;
 const ROLLBACK_TO_SAVEPOINT = /^\s*ROLLBACK\s+(\w+\s+)?TO\b/i;
 const BEGIN_OR_END = /^\s*(BEGIN|START|COMMIT|END|ROLLBACK|ABORT)\b/i;
+const WRITE = /\b(INSERT\s+INTO|UPDATE\s[^;]*\sSET|DELETE\s+FROM|MERGE\s+INTO)\b/i;
 
 const SECOND_CONNECTION = "a second connection would commit outside this transaction: use the given db";
+const OUTSIDE = "a callback wrote outside its transaction, so a retry writes again: use the given db, with await";
 export const TOO_LATE = "db or publish was used after its callback had ended: an await is missing";
 
 /** One run of the application's code in a transaction. */
 export class Scope {
+  /** The application's callback is running. */
   isOpen = true;
-  hasConnection = false;
+  /** The transaction has failed or begun to commit, so a refusal can no longer stop it. */
+  isDecided = false;
+  connection?: pg.Client;
+  hasWarned = false;
   hasQueried = false;
   hasPublished = false;
   /** It fails the transaction, even if the application catches it. */
   refusal?: Error;
 
   refuse(reason: string): never {
+    if (this.isDecided) report(reason);
     this.refusal ??= new Error(reason);
     throw this.refusal;
   }
@@ -26,7 +34,7 @@ export class Scope {
   check(sql: string): void {
     if (!this.isOpen) this.refuse(TOO_LATE);
     this.hasQueried = true;
-    for (const statement of sql.replace(COMMENTS_AND_QUOTES, " ").split(";")) {
+    for (const statement of sql.split(";")) {
       if (ROLLBACK_TO_SAVEPOINT.test(statement)) {
         if (this.hasPublished) this.refuse("a rollback to a savepoint cannot undo a publish: publish last");
       } else if (BEGIN_OR_END.test(statement)) {
@@ -39,19 +47,26 @@ export class Scope {
 export const scopes = new AsyncLocalStorage<Scope | undefined>();
 const owners = new WeakMap<pg.ClientBase, Scope>(); // From a scope's first statement until the connection's release.
 
+/** Returns the SQL of a query, without comments and quoted text. */
+function sqlOf(query: unknown): string {
+  const text = typeof query === "string" ? query : (query as { text?: string } | undefined)?.text;
+  return text?.replace(COMMENTS_AND_QUOTES, " ") ?? "";
+}
+
 // The overrides return `never` because no other type fits all of pg's overloads.
 class Client extends pg.Client {
   override query(...args: unknown[]): never {
-    const query = args[0] as string | { text?: string };
     const scope = scopes.getStore();
     const owner = owners.get(this);
     if (owner) {
       // The connection decides, because Prisma sends all queries of one tick from the first query's scope.
-      if (owner.isOpen || owner === scope) owner.check(typeof query === "string" ? query : (query.text ?? ""));
+      if (owner.isOpen || owner === scope) owner.check(sqlOf(args[0]));
     } else if (scope?.isOpen) {
-      if (scope.hasConnection) scope.refuse(SECOND_CONNECTION);
-      scope.hasConnection = true;
+      if (scope.connection) scope.refuse(SECOND_CONNECTION);
+      scope.connection = this;
       owners.set(this, scope);
+    } else if (scope && !scope.isDecided && WRITE.test(sqlOf(args[0]))) {
+      scope.refuse(SECOND_CONNECTION); // The callback has started this write without awaiting it.
     }
     return Reflect.apply(super.query, this, args) as never;
   }
@@ -65,11 +80,31 @@ class Pool extends pg.Pool {
   }
 }
 
+// pg has no hook for other pools, so these wrappers observe them. They only warn: an audit log may write so on purpose.
+pg.Client.prototype.query = new Proxy(pg.Client.prototype.query, {
+  apply(query, client: pg.Client, args) {
+    const scope = scopes.getStore();
+    const isOutside = scope && !owners.has(client) && client.database === scope.connection?.database;
+    if (isOutside && !scope.hasWarned && WRITE.test(sqlOf(args[0]))) {
+      scope.hasWarned = true;
+      report(`${OUTSIDE}: ${/[^'$]*/.exec(args[0].text ?? args[0])}`); // Up to the first string or parameter.
+    }
+    return Reflect.apply(query, client, args);
+  },
+});
+// Otherwise a query that waits for a connection would run in the scope that released the connection.
+pg.Pool.prototype.connect = new Proxy(pg.Pool.prototype.connect, {
+  apply: (connect, pool, [callback]) => Reflect.apply(connect, pool, callback ? [AsyncResource.bind(callback)] : []),
+});
+
 /** Returns the application's view of a connection. It expires, because the connection goes on to other transactions. */
 export function lend(client: pg.PoolClient, hasExpired: () => boolean): pg.PoolClient {
   const overrides = {
     query(...args: unknown[]) {
-      if (hasExpired()) throw new Error(TOO_LATE);
+      if (hasExpired()) {
+        report(TOO_LATE); // Nobody may be awaiting the error.
+        throw new Error(TOO_LATE);
+      }
       // pg's callbacks and event listeners run outside the scope.
       return scopes.run(owners.get(client), () => Reflect.apply(client.query, client, args));
     },

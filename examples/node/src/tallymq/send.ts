@@ -5,7 +5,7 @@ import type { Context } from "./context.js";
 import { confine, type Sql, transact } from "./database.js";
 import { OutcomeUnknown, report, Unavailable } from "./errors.js";
 import { identify } from "./identity.js";
-import { type Scope, TOO_LATE } from "./pool.js";
+import { Scope, TOO_LATE } from "./pool.js";
 
 const INSERT_MARKER = `INSERT INTO tallymq_txn (txn_id, state, created_ms)
   VALUES ($1, 1, EXTRACT(EPOCH FROM clock_timestamp()) * 1000)`;
@@ -22,9 +22,10 @@ export async function transaction<Db, T>(
   cause?: string,
 ): Promise<T> {
   const messages: Message[] = [];
+  const scope = new Scope();
   let prepared: Prepared | undefined;
   const result = await transact(context.database, async (db, sql) => {
-    const result = await confine(sql, async (scope) => {
+    const result = await confine(scope, sql, async () => {
       const result = await work(db, publisher(scope, messages, cause), sql);
       // Such a sender's rows are in its caller's transaction, in another pool, or in an ORM's query that never ran.
       if (cause === undefined && scope.hasPublished && !scope.hasQueried) {
@@ -36,8 +37,11 @@ export async function transaction<Db, T>(
       prepared = await prepare(context, messages, await identify(sql));
       await sql(INSERT_MARKER, prepared.id); // Fails if a check has fenced this transaction.
     }
+    if (scope.refusal) throw scope.refusal; // A statement without await may have come during Prepare.
+    scope.isDecided = true;
     return result;
   }).catch(async (error) => {
+    scope.isDecided = true;
     if (prepared && !(error instanceof OutcomeUnknown)) await rollBack(context, prepared).catch(report);
     throw error;
   });
