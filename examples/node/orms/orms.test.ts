@@ -16,7 +16,7 @@ import { type Prisma, PrismaClient } from "./generated/client.js";
 import { database as withPrisma } from "./prisma.js";
 
 const config = { connectionString: process.env.DATABASE_URL };
-const pool = createPool(config);
+const pool = createPool(config).setMaxListeners(0); // Each PrismaClient adds one.
 after(() => pool.end());
 
 const OWN_TRANSACTION = /TallyMQ begins and ends this transaction/;
@@ -275,6 +275,43 @@ function testOrm<Db>(
     assert.equal(await takeSurplus(), 2);
     assert.match(log(), OUTSIDE);
   });
+
+  for (const where of ["its own code", "a statement"]) {
+    test(`${name}: close gives up on a handler that is stuck in ${where}`, { timeout: 25_000 }, async (t) => {
+      const events = new EventEmitter();
+      const lock = await pool.connect();
+      t.after(() => {
+        lock.release(true);
+        events.emit("wake");
+      });
+      await lock.query("SELECT pg_advisory_lock(2)");
+      const ownPool = createPool(config);
+      const tally = start(t, ownPool);
+      await tally.context.broker.call("Send", { messages: [{ topic: "stuck", key: "a" }] });
+      tally.consume("stuck", async (_message, db) => {
+        await run(db, CREDIT);
+        const woken = once(events, "wake");
+        events.emit("stuck");
+        if (where === "a statement") await run(db, "SELECT 1 FROM pg_advisory_xact_lock(2)").catch(() => {});
+        await woken;
+        await Promise.allSettled([run(db, CREDIT), run(on(pool), CREDIT)]);
+        events.emit("returned");
+      });
+      await once(events, "stuck");
+      await tally.close(100);
+      await ownPool.end();
+      await lock.query("SELECT pg_advisory_unlock(2)");
+      events.emit("wake");
+      await once(events, "returned");
+      assert.equal(await takeSurplus(), 0);
+
+      const next = start(t);
+      next.consume("stuck", ({ attempt }, db) => run(db, CREDIT).then(() => events.emit("again", attempt)));
+      assert.deepEqual(await once(events, "again"), [1]);
+      await next.close();
+      assert.equal(await takeSurplus(), 1);
+    });
+  }
 }
 
 testOrm<NodePgDatabase>(

@@ -17,4 +17,6 @@ export const DEFAULTS = { leaseMs: 30_000, checkAfterMs: 0, heartbeatMs: 10_000 
 /** What the parts of a service share. */
 export interface Context<Db = unknown> extends Required<Settings<Db>> {
   stopping: AbortSignal;
+  /** Fires when close() has waited long enough. */
+  abandoning: AbortSignal;
 }

@@ -1,6 +1,6 @@
 // Database transactions, with pg or with an ORM.
 import pg from "pg";
-import { ConnectionLost, OutcomeUnknown } from "./errors.js";
+import { ConnectionLost, OutcomeUnknown, report } from "./errors.js";
 import { lend, type Scope, scopes } from "./pool.js";
 
 /** Runs a statement in a transaction, and returns its rows. */
@@ -56,7 +56,21 @@ export async function transact<Db, T>(database: Database<Db>, work: (db: Db, sql
 }
 
 /** Runs the application's code, and throws unless it has stayed in the transaction and left it intact. */
-export async function confine<T>(scope: Scope, sql: Sql, code: () => Promise<T>): Promise<T> {
+export function confine<T>(scope: Scope, sql: Sql, abandoning: AbortSignal, code: () => Promise<T>): Promise<T> {
+  return new Promise((resolve, reject) => {
+    abandoning.throwIfAborted();
+    const abandon = () => {
+      scope.connection?.end().catch(report); // The code cannot be stopped, but without a connection it cannot commit.
+      reject(abandoning.reason);
+    };
+    abandoning.addEventListener("abort", abandon);
+    runInScope(scope, sql, code)
+      .finally(() => abandoning.removeEventListener("abort", abandon))
+      .then(resolve, reject);
+  });
+}
+
+async function runInScope<T>(scope: Scope, sql: Sql, code: () => Promise<T>): Promise<T> {
   const result = await scopes.run(scope, async () => {
     try {
       await sql(FORBID_COMMIT);

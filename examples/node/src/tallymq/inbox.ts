@@ -50,6 +50,7 @@ export async function applyOnce<Db>(context: Context<Db>, message: Received, han
   try {
     await transaction(context, apply, message.cause);
   } catch (cause) {
+    context.abandoning.throwIfAborted(); // This uses no attempt, and a stuck statement may still lock the key.
     const isOwnFault = reachedHandler || cause instanceof Stale || cause instanceof Reject;
     if (!isOwnFault) throw new Unavailable("the inbox is unavailable", { cause });
     // A failed attempt fences earlier ones too.

@@ -10,7 +10,7 @@ const WRITE = /\b(INSERT\s+INTO|UPDATE\s[^;]*\sSET|DELETE\s+FROM|MERGE\s+INTO)\b
 
 const SECOND_CONNECTION = "a second connection would commit outside this transaction: use the given db";
 const OUTSIDE = "a callback wrote outside its transaction, so a retry writes again: use the given db, with await";
-export const TOO_LATE = "db or publish was used after its callback had ended: an await is missing";
+export const TOO_LATE = "db or publish was used too late: an await is missing, or close() has given up";
 
 /** One run of the application's code in a transaction. */
 export class Scope {

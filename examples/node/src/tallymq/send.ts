@@ -25,7 +25,7 @@ export async function transaction<Db, T>(
   const scope = new Scope();
   let prepared: Prepared | undefined;
   const result = await transact(context.database, async (db, sql) => {
-    const result = await confine(scope, sql, async () => {
+    const result = await confine(scope, sql, context.abandoning, async () => {
       const result = await work(db, publisher(scope, messages, cause), sql);
       // Such a sender's rows are in its caller's transaction, in another pool, or in an ORM's query that never ran.
       if (cause === undefined && scope.hasPublished && !scope.hasQueried) {
