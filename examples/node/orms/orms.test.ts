@@ -326,3 +326,15 @@ testOrm(
   (pool) => new PrismaClient({ adapter: new PrismaPg(pool) }),
   (db, text) => db.$executeRawUnsafe(text),
 );
+
+test("a transaction that outlasts Prisma's timeout does not swallow the pool's next write", async (t) => {
+  const tiny = createPool({ ...config, max: 1 });
+  const prisma = new PrismaClient({ adapter: new PrismaPg(tiny) });
+  const database: Database<unknown> = (work) =>
+    prisma.$transaction((tx) => work(tx, (...query) => tx.$queryRawUnsafe(...query)), { timeout: 1000 });
+  const tally = new Tally({ group: "orms", database });
+  t.after(() => tally.close().then(() => tiny.end()));
+  const unrelated = AsyncResource.bind(() => tiny.query(CREDIT));
+  await assert.rejects(tally.transaction(unrelated));
+  assert.equal(await takeSurplus(), 1);
+});

@@ -118,7 +118,11 @@ export function lend(client: pg.PoolClient, hasExpired: () => boolean): pg.PoolC
 /** Returns the pool for the whole application. Outside TallyMQ's transactions it is an ordinary pool with timeouts. */
 export function createPool(config: pg.PoolConfig): pg.Pool {
   const pool = new Pool({ connectionTimeoutMillis: 10_000, query_timeout: 30_000, ...config, Client });
-  pool.on("release", (_error, client) => owners.delete(client));
+  pool.on("release", (_error, client) => {
+    // Prisma's timeout releases a connection under a running callback, whose transaction must not reach the next user.
+    if (owners.get(client)?.isOpen) owners.get(client)?.connection?.end().catch(report);
+    owners.delete(client);
+  });
   // Without listeners, a lost connection would end the process. Its queries fail by themselves.
   return pool.on("error", () => {}).on("connect", (client) => client.on("error", () => {}));
 }
