@@ -16,11 +16,16 @@ const SELECT_NEWER = `SELECT 1 FROM tallymq_turn
   WHERE consumer_group = $1 AND topic = $2 AND turn IN ($3, 'queue ' || CAST($4 AS integer)) AND token > $5`;
 const RENEW_INBOX = `UPDATE tallymq_inbox SET created_ms = GREATEST(created_ms, $1)
   WHERE consumer_group = $2 AND message_id IN ($3, $4)`;
+const SELECT_DIFFERENT = `SELECT 1 FROM tallymq_inbox
+  WHERE consumer_group = $1 AND message_id = $2 AND queue_offset < 0 AND queue_offset <> $3`;
 const SELECT_HORIZON = `SELECT CASE WHEN row_security_active('tallymq_pruned') THEN 'hidden'
   WHEN COUNT(*) > 0 THEN 'pruned' ELSE 'kept' END AS horizon
   FROM tallymq_pruned WHERE consumer_group = $1 AND topic = $2 AND queue = $3 AND before_ms > $4`;
 
 const PRUNED = "inbox pruned"; // A redrive recognizes this reason.
+const DIFFERS =
+  "is skipped, although its key or body differs from the copy that was applied. " +
+  "If the handler that published it ran only once, that handler has repeated a number in derived_from";
 
 class Stale extends Error {}
 
@@ -61,14 +66,19 @@ export async function applyOnce<Db>(context: Context<Db>, message: Received, han
 
 /** Inserts the inbox rows, and returns false for a duplicate. */
 async function claim(sql: Sql, group: string, message: Received): Promise<boolean> {
+  const { inboxId, outboxId, derivedHash } = message;
   let isNew = true;
-  for (const id of [message.inboxId, message.outboxId].filter(Boolean)) {
-    const inserted = await sql(INSERT_INBOX, group, id, message.topic, message.queue, message.offset);
+  for (const id of [inboxId, outboxId].filter(Boolean)) {
+    const offset = id === outboxId && derivedHash ? derivedHash : message.offset;
+    const inserted = await sql(INSERT_INBOX, group, id, message.topic, message.queue, offset);
     isNew &&= inserted.length === 1;
   }
+  if (isNew) return true;
   // Only after a write does COMMIT wait for a synchronous replica.
-  if (!isNew) await sql(RENEW_INBOX, timeOf(message), group, message.inboxId, message.outboxId);
-  return isNew;
+  await sql(RENEW_INBOX, timeOf(message), group, inboxId, outboxId);
+  const different = derivedHash ? await sql(SELECT_DIFFERENT, group, outboxId, derivedHash) : [];
+  if (different.length > 0) report(`message ${message.id} of ${message.topic} ${DIFFERS}`);
+  return false;
 }
 
 /** Locks the key, and throws if the delivery is stale or its inbox row may have been pruned. */
