@@ -1,7 +1,6 @@
 package tallymq
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -19,7 +18,8 @@ var (
 	// ErrOutcomeUnknown means that the call may have taken effect. After Transact, the messages are sent if and only
 	// if the database transaction has committed, so look into the database before you repeat the work.
 	ErrOutcomeUnknown = errors.New("tallymq: the outcome is unknown")
-	// ErrUnavailable means that the cluster did not take the request in time. The call can be repeated.
+	// ErrUnavailable means that the cluster did not take the request in time. The call can be repeated. If the
+	// caller's context has ended the wait, the error matches the context's error too.
 	ErrUnavailable = errors.New("tallymq: the cluster is unavailable")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("tallymq: the client is closed")
@@ -104,12 +104,8 @@ func notSent(format string, args ...any) *Error {
 	return &Error{Name: "UNREACHABLE", Message: fmt.Sprintf(format, args...), definite: true, retryable: true}
 }
 
-// unavailable returns the error of a call that has given up without an effect. A caller's own cancellation says
-// nothing about the cluster.
+// unavailable returns the error of a call that has given up without an effect.
 func unavailable(cause error) error {
-	if errors.Is(cause, context.Canceled) {
-		return fmt.Errorf("tallymq: the call was cancelled: %w", cause)
-	}
 	return fmt.Errorf("%w: %w", ErrUnavailable, cause)
 }
 

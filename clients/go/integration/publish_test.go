@@ -39,7 +39,7 @@ func TestTimedOutPublishStaysAheadOfItsKey(t *testing.T) {
 			})
 			wantText(d.T, err, "an earlier message of the key")
 			wantError(d.T, err, context.Canceled)
-			equal(d.T, errors.Is(err, tallymq.ErrUnavailable), false)
+			wantError(d.T, err, tallymq.ErrUnavailable)
 		}
 		d.cli("topic", "update", d.name, "--resume")
 		must(d.T, d.send(s, "c"))
