@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -216,6 +217,12 @@ func (t *transaction[Tx]) commit(ctx context.Context, out *Out) error {
 }
 
 func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) error {
+	if isUndone, isInDoubt := t.guard.Savepoints.Reported(); isUndone {
+		return ErrTxUndone
+	} else if isInDoubt {
+		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a rollback to an unknown "+
+			"savepoint may have undone its work; pass the text of savepoint statements to tx.Exec")
+	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"regexp"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -62,7 +63,8 @@ func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.
 		conn.Release()
 		return nil, nil, err
 	}
-	return &shared{transaction{tx}, conn}, &guarded{Tx: tx, guard: guard}, nil
+	trace := &trace{conn: tx.Conn().PgConn(), guard: guard}
+	return &shared{transaction{tx}, conn, trace}, &guarded{Tx: tx, guard: guard, trace: trace}, nil
 }
 
 func (driver) Adopt(tx pgx.Tx) (tables.Querier, error) {
@@ -111,7 +113,8 @@ func (t transaction) Rollback(ctx context.Context) error {
 // shared is the library's side of a transaction of the application.
 type shared struct {
 	transaction
-	conn *pgxpool.Conn // nil once the transaction has ended
+	conn  *pgxpool.Conn // nil once the transaction has ended
+	trace *trace
 }
 
 // Reclaim has nothing to do, because a plain pgx.Tx fails with open rows too.
@@ -145,6 +148,7 @@ func (s *shared) Rollback(ctx context.Context) error {
 }
 
 func (s *shared) release() {
+	s.trace.stop()
 	s.conn.Release()
 	s.conn = nil
 }
@@ -153,9 +157,25 @@ func (s *shared) release() {
 type guarded struct {
 	pgx.Tx
 	guard       *tables.Guard
+	trace       *trace
 	isSavepoint bool
 	// messages is how many messages had been published when the savepoint was set.
 	messages int
+}
+
+// plainSQL matches common statements, as opposed to the name of a prepared one. A miss only costs a trace.
+var plainSQL = regexp.MustCompile(`(?im)^\s*(SELECT|INSERT|UPDATE|DELETE|WITH|SET|LOCK|SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO)\s`)
+
+// traceIfNamed starts the trace if sql may name a prepared savepoint statement, which has no parameters.
+func (g *guarded) traceIfNamed(sql string, args []any) {
+	if len(args) == 0 && !plainSQL.MatchString(sql) {
+		g.trace.start()
+	}
+}
+
+func (g *guarded) Conn() *pgx.Conn {
+	g.trace.start()
+	return g.Tx.Conn()
 }
 
 func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
@@ -163,7 +183,7 @@ func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &guarded{Tx: savepoint, guard: g.guard, isSavepoint: true, messages: g.guard.Savepoints.Messages()}, nil
+	return &guarded{Tx: savepoint, guard: g.guard, trace: g.trace, isSavepoint: true, messages: g.guard.Savepoints.NoteBegin()}, nil
 }
 
 func (g *guarded) Commit(ctx context.Context) error {
@@ -185,6 +205,7 @@ func (g *guarded) Rollback(ctx context.Context) error {
 }
 
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	g.traceIfNamed(sql, args)
 	if err := g.guard.Admit(ctx, sql); err != nil {
 		return pgconn.CommandTag{}, err
 	}
@@ -192,23 +213,42 @@ func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.Com
 }
 
 func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
-	if err := g.guard.Admit(ctx, sql); err != nil {
+	if tables.PostgreSQL.SavepointStatements(sql) != nil {
+		g.trace.start()
+	} else if err := g.guard.Admit(ctx, sql); err != nil {
 		return nil, err
 	}
 	return g.Tx.Prepare(ctx, name, sql)
 }
 
 func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	return g.Tx.Query(g.guard.Context(ctx, sql), sql, args...)
+	g.traceIfNamed(sql, args)
+	rows, err := g.Tx.Query(g.guard.Context(ctx, sql), sql, args...)
+	return guardedRows{rows, g.trace}, err
 }
 
 func (g *guarded) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	g.traceIfNamed(sql, args)
 	return g.Tx.QueryRow(g.guard.Context(ctx, sql), sql, args...)
 }
 
 func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
 	for _, query := range batch.QueuedQueries {
+		g.traceIfNamed(query.SQL, query.Arguments)
+	}
+	for _, query := range batch.QueuedQueries {
 		ctx = g.guard.Context(ctx, query.SQL)
 	}
 	return g.Tx.SendBatch(ctx, batch)
+}
+
+// guardedRows is the application's side of a result.
+type guardedRows struct {
+	pgx.Rows
+	trace *trace
+}
+
+func (r guardedRows) Conn() *pgx.Conn {
+	r.trace.start()
+	return r.Rows.Conn()
 }

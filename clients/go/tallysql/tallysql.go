@@ -9,6 +9,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"reflect"
 	"sync/atomic"
 
 	"tallymq.example/tallymq"
@@ -73,6 +74,13 @@ func (g *guarded) Commit() error   { return g.guard.Refuse() }
 func (g *guarded) Rollback() error { return g.guard.Refuse() }
 
 func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
+	// No method returns a statement's text.
+	query := reflect.ValueOf(stmt).Elem().FieldByName("query").String()
+	if g.guard.Dialect.SavepointStatements(query) != nil {
+		if forwarded, err := g.unwrap().PrepareContext(ctx, query); err == nil {
+			return forwarded
+		}
+	}
 	g.keepOpen()
 	return g.tx.StmtContext(ctx, stmt)
 }
@@ -99,6 +107,11 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 }
 
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
+	// The guard sees each run of a forwarded statement. The others must belong to the pool, because GORM caches them
+	// and binds them to its own transactions.
+	if g.guard.Dialect.SavepointStatements(query) != nil {
+		return g.unwrap().PrepareContext(ctx, query)
+	}
 	if err := g.admit(ctx, query); err != nil {
 		return nil, err
 	}

@@ -36,6 +36,8 @@ var (
 	setsIsolation = regexp.MustCompile(`^SET (LOCAL |SESSION )?TRANSACTION(_| .*)ISOLATION `)
 )
 
+func wordsOf(head []string) string { return strings.ToUpper(strings.Join(head, " ")) + " " }
+
 var isolationLevels = []sql.IsolationLevel{
 	sql.LevelReadUncommitted, sql.LevelReadCommitted, sql.LevelRepeatableRead, sql.LevelSerializable,
 }
@@ -83,7 +85,7 @@ func (g *Guard) Admit(ctx context.Context, script string) error {
 	heads := g.Dialect.heads(script)
 	isFlat := !slices.ContainsFunc(heads, g.Dialect.suggestsBody)
 	for i, head := range heads {
-		words := strings.ToUpper(strings.Join(head, " ")) + " "
+		words := wordsOf(head)
 		// MySQL's compound statements have branches that may never run.
 		isCertain := g.Dialect != MySQL || isFlat || i == 0 || i == len(heads)-1
 		// Only MySQL commits at a BEGIN.
@@ -91,7 +93,7 @@ func (g *Guard) Admit(ctx context.Context, script string) error {
 		switch {
 		case harmless.MatchString(words):
 		case savepointControl.MatchString(words):
-			g.Savepoints.noteStatement(strings.ToUpper(head[0]), g.Dialect.name(head[len(head)-1]))
+			g.Savepoints.noteStatement(g.Dialect.savepointStatement(head))
 		case isCertain && ending.MatchString(words), isBracket && bracket.MatchString(words):
 			g.refusal = ErrControl
 			return g.refusal
