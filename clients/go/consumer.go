@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -61,7 +59,7 @@ type consumer struct {
 	id      uint64
 	log     *slog.Logger
 	// connections limits the running handlers of a store. It is nil if there is no limit.
-	connections *semaphore.Weighted
+	connections *connections
 
 	// stopping ends when the shutdown begins, handling when running handlers must give up, and reporting when the last
 	// outcomes have been sent.
@@ -114,7 +112,7 @@ func (c *Client) join(ctx context.Context, topic string, options HandlerOptions)
 	}
 }
 
-func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, connections *semaphore.Weighted, handle func(context.Context, *Delivery) error) error {
+func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, connections *connections, handle func(context.Context, *Delivery) error) error {
 	err := c.join(ctx, topic, options)
 	if ctx.Err() != nil {
 		return nil
@@ -258,12 +256,14 @@ func (k *consumer) takeTurn(isSuspect bool) func() {
 
 // attempt calls the handler once, unless the message must be given back.
 func (k *consumer) attempt(w *work) error {
-	if k.connections != nil {
-		if k.connections.Acquire(k.stopping, 1) != nil {
-			return errGiveBack
-		}
-		defer k.connections.Release(1)
+	if k.connections == nil {
+		return k.call(k.handling, w)
 	}
+	return k.connections.run(k.stopping, k.handling, func(ctx context.Context) error { return k.call(ctx, w) })
+}
+
+// call is the part of an attempt that may use a connection.
+func (k *consumer) call(ctx context.Context, w *work) error {
 	if err := k.confirmLease(w); err != nil {
 		return err
 	}
@@ -272,7 +272,7 @@ func (k *consumer) attempt(w *work) error {
 		err = Reject(err)
 	} else {
 		err = recovered(func() error {
-			ctx, cancel := context.WithCancel(k.handling)
+			ctx, cancel := context.WithCancel(ctx)
 			defer cancel()
 			defer time.AfterFunc(k.options.Lease, func() {
 				k.logRarely(slog.LevelWarn, "tallymq: a handler may be stuck", fmt.Errorf("it has run for over %v on message "+
@@ -294,7 +294,7 @@ func (k *consumer) attempt(w *work) error {
 		return errGiveBack
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
-	case isClusterOutage(err):
+	case isClusterOutage(err) || context.Cause(ctx) == errPoolExhausted:
 		return &outage{cause: err}
 	default:
 		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)

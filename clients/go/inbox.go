@@ -103,6 +103,12 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 		return &outage{cause: err}
 	}
 	defer t.rollBack(ctx)
+	if term, isBorrower := ctx.Value(loanTerm{}).(time.Duration); isBorrower {
+		// database/sql cannot take a connection back from a statement that ignores ctx and waits for another handler.
+		if err := t.conn.LimitLockWaits(ctx, term); err != nil {
+			return &outage{cause: err}
+		}
+	}
 	out := &Out{ctx: ctx, client: in.store.client, cause: m}
 	rows := in.rowsOf(m)
 	isNew, err := t.conn.Claim(ctx, in.place, rows)

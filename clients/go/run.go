@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/semaphore"
 
 	"tallymq.example/tallymq/internal/tables"
 )
@@ -51,7 +50,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 func (s *Store[Tx]) Run(ctx context.Context) error {
 	s.mu.Lock()
 	if size := s.driver.PoolSize(); size > 0 && !s.hasStarted {
-		s.connections = semaphore.NewWeighted(int64(max(size-1, 1)))
+		s.connections = newConnections(size, s.driver.PoolWaits, s.db.dialect)
 	}
 	s.hasStarted = true
 	s.mu.Unlock()

@@ -10,8 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"tallymq.example/tallymq/internal/tables"
 )
 
@@ -24,11 +22,10 @@ type Store[Tx any] struct {
 	driver tables.Driver[Tx]
 	db     *database
 
-	mu         sync.Mutex
-	handlers   []*inbox[Tx]
-	hasStarted bool
-	// connections keeps the handlers from taking the pool's last connection, which one of them may be waiting for.
-	connections *semaphore.Weighted
+	mu          sync.Mutex
+	handlers    []*inbox[Tx]
+	hasStarted  bool
+	connections *connections // nil if the pool has no limit
 }
 
 // NewStore is for the packages tallypgx and tallysql. Applications call their New instead.

@@ -40,6 +40,8 @@ func (driver) Dialect() tables.Dialect { return tables.PostgreSQL }
 
 func (d driver) PoolSize() int { return int(d.pool.Stat().MaxConns()) }
 
+func (d driver) PoolWaits() int64 { return d.pool.Stat().CanceledAcquireCount() }
+
 func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	const begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL lock_timeout = '1s'"
 	tx, err := d.pool.BeginTx(ctx, pgx.TxOptions{BeginQuery: begin})

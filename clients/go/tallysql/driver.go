@@ -38,6 +38,8 @@ func (d *driver) Dialect() tables.Dialect { return d.dialect }
 
 func (d *driver) PoolSize() int { return d.db.Stats().MaxOpenConnections }
 
+func (d *driver) PoolWaits() int64 { return d.db.Stats().WaitCount }
+
 func (d *driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	readCommitted := sql.TxOptions{Isolation: sql.LevelReadCommitted}
 	t, err := d.begin(ctx, map[tables.Dialect]plan{
