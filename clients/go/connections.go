@@ -12,9 +12,9 @@ import (
 
 const (
 	// loanDelayMin is how long the handlers must make no progress before the spare connection is lent.
-	loanDelayMin = time.Second
+	loanDelayMin = 2 * time.Second
 	// A loan is recalled after this multiple of the delay.
-	loanTermFactor = 5
+	loanTermFactor = 3
 )
 
 var errPoolExhausted = errors.New("the handlers held every connection of the pool and made no progress; add a connection")
