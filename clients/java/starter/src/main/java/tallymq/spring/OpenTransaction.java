@@ -1,5 +1,6 @@
 package tallymq.spring;
 
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.ArrayList;
@@ -18,6 +19,7 @@ import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.TallyException;
+import tallymq.internal.common.Problems;
 import tallymq.internal.common.Transaction;
 import tallymq.internal.tables.SqlErrors;
 
@@ -57,16 +59,22 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
 
     static OpenTransaction current() {
         OpenTransaction open = find(OpenTransaction.class)
-                .orElseThrow(
-                        () -> new TallyException("This thread has no open transaction, so the message is not sent. "
-                                + "Earlier changes may have committed without it. "
-                                + "Publish inside a @Transactional method that is called from another bean. "
-                                + "A @TransactionalEventListener needs the phase BEFORE_COMMIT."));
+                .orElseThrow(() -> logged("This thread has no open transaction, so the message is not sent. "
+                        + "Earlier changes may have committed without it. "
+                        + "Publish inside a @Transactional method that is called from another bean. "
+                        + "A @TransactionalEventListener needs the phase BEFORE_COMMIT."));
         if (open.hasCommitted) {
-            throw new TallyException("The transaction has committed already, so the message is not sent. "
+            throw logged("The transaction has committed already, so the message is not sent. "
                     + "Publish before the commit, or in a new transaction with REQUIRES_NEW.");
         }
         return open;
+    }
+
+    /** No rollback can take back the rows, and a Future or a callback may hide the exception. */
+    private static TallyException logged(String text) {
+        var error = new TallyException(text);
+        Problems.LOG.log(Level.ERROR, text, error);
+        return error;
     }
 
     /** Returns the library's view of the transaction, which must run on this pool. */

@@ -28,8 +28,7 @@ public final class TallyAutoConfiguration {
     @ConditionalOnExpression("!'${tallymq.mode:}'.equalsIgnoreCase('test')")
     @ConditionalOnMissingBean(TestTally.class)
     @EnableConfigurationProperties(TallyProperties.class)
-    @Import({TransactionTracker.class, PublisherCheck.class, HealthIndicators.Boot3.class, HealthIndicators.Boot4.class
-    })
+    @Import({TransactionTracker.class, HealthIndicators.Boot3.class, HealthIndicators.Boot4.class})
     static class WithBroker {
         @Bean
         @DependsOnDatabaseInitialization

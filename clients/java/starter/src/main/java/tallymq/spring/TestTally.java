@@ -39,7 +39,7 @@ import tallymq.internal.common.Require;
  *
  * <p>It follows Spring's transactions, and requires one if the context has a transaction manager.
  */
-@Import({TransactionTracker.class, PublisherCheck.class})
+@Import(TransactionTracker.class)
 @EnableConfigurationProperties(TallyProperties.class)
 public final class TestTally implements Tally {
     private final ConfigurableApplicationContext context;

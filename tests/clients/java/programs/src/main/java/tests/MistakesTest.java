@@ -8,7 +8,10 @@ import jakarta.persistence.EntityManagerFactory;
 import java.io.IOException;
 import java.util.List;
 import java.util.concurrent.BlockingQueue;
+import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.logging.Level;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -22,19 +25,17 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.scheduling.annotation.Async;
-import org.springframework.scheduling.annotation.Scheduled;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.event.TransactionPhase;
 import org.springframework.transaction.event.TransactionalEventListener;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
-import org.springframework.web.bind.annotation.PostMapping;
 import programs.Services;
 import tallymq.Tally;
 import tallymq.spring.TallyListener;
 
-/** An application that ignores the guide. Each mistake is harmless, or is refused before anything commits. */
+/** An application that ignores the guide. Each mistake is harmless, refused or logged. */
 class MistakesTest {
     abstract static class Publishing {
         @Autowired
@@ -47,52 +48,22 @@ class MistakesTest {
     static class AfterCommit extends Publishing {
         @TransactionalEventListener
         public void on(String event) {
-            send(event);
-        }
-
-        private void send(String event) {
-            tally.publish(topic, "k", event);
+            List.of(event).forEach(each -> tally.publish(topic, "k", each));
         }
     }
 
-    static class InBackground extends Publishing {
-        @Async
-        public void on(String event) {
-            tally.publish(topic, "k", event);
-        }
-    }
-
-    static class Endpoint extends Publishing {
-        @PostMapping
-        public void on() {
-            tally.publish(topic, "k", "A");
-        }
-    }
-
-    static class Job extends Publishing {
-        @Scheduled(cron = "@daily")
-        public void on() {
-            tally.publish(topic, "k", "A");
-        }
-    }
-
-    static class SelfInvoking extends Publishing {
-        public void on() {
-            pay();
-        }
-
-        @Transactional
-        public void pay() {
-            tally.publish(topic, "k", "A");
-        }
-    }
-
-    @ParameterizedTest
-    @ValueSource(classes = {AfterCommit.class, InBackground.class, Endpoint.class, Job.class, SelfInvoking.class})
-    void aPublishWithoutATransactionStopsTheStart(Class<?> bean) {
-        for (String mode : List.of("half", "test")) {
-            assertThatThrownBy(() -> lazy(new App("tallymq.mode=" + mode)).start(bean))
-                    .hasStackTraceContaining(bean.getName() + ".on publishes");
+    @Test
+    void aPublishWithoutATransactionIsLoggedThoughNoCallerSeesIt() throws Exception {
+        var levels = new LinkedBlockingQueue<Level>();
+        Logger logger = Logger.getLogger("tallymq");
+        logger.setFilter(line -> !line.getMessage().contains("is not sent") || levels.add(line.getLevel()));
+        try (App app = new App().start(AfterCommit.class, App.Collector.class)) {
+            app.transactions().executeWithoutResult(status -> app.context.publishEvent("paid"));
+            new FutureTask<>(() -> app.tally().publish(app.message("A")), null).run();
+            assertThat(levels).containsExactly(Level.SEVERE, Level.SEVERE);
+            assertThat(app.drain()).isEmpty();
+        } finally {
+            logger.setFilter(null);
         }
     }
 
@@ -115,7 +86,7 @@ class MistakesTest {
         }
 
         public void inCallersTransaction() {
-            tally.publish(topic, "k", "D");
+            pay("D");
         }
 
         @Transactional
