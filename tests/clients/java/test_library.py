@@ -57,7 +57,8 @@ def assert_junit_passes(boot, classes, cluster, server, **variables):
 )
 def test_the_situations_and_the_starter(cluster, boot, database):
     with database() as server, server.connect() as db, db.cursor() as cursor:
-        assert_junit_passes(boot, "Situations Starter Listener Commit Pools Faults Mistakes TestMode", cluster, server)
+        assert_junit_passes(boot, "Commit", cluster, server)
+        assert_junit_passes(boot, "Situations Starter Listener Pools Faults Mistakes TestMode", cluster, server)
         # Python can answer the checks of Java only if both name the database alike.
         stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
         cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")

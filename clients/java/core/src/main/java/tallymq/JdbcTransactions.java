@@ -33,8 +33,13 @@ final class JdbcTransactions {
             var transaction = new Transaction(connection);
             open.set(transaction);
             try (var scope = new TransactionScope(connection)) {
-                work.run(transaction);
-                transaction.confirm();
+                try {
+                    work.run(transaction);
+                    transaction.confirm();
+                } catch (Throwable error) {
+                    transaction.beforeRollback();
+                    throw error;
+                }
                 scope.commit();
             } finally {
                 open.remove();

@@ -103,7 +103,7 @@ public final class TallyClient implements Tally, AutoCloseable {
     public interface Handler {
         /**
          * Applies a message in the transaction that holds its inbox row, so that the changes and publishes take effect
-         * once. It must not commit, roll back or close the connection.
+         * once. The connection refuses to commit, and a rollback fails the attempt.
          *
          * @throws Exception to roll back and retry; see {@link RejectException} and {@link RetryLaterException}
          */

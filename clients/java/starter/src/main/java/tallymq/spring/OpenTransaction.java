@@ -112,7 +112,10 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
 
     /** Runs just before the commit of this transaction, or of a savepoint in it. */
     void confirm(TransactionExecution committing) {
-        if (committing.equals(status)) {
+        if (!committing.equals(status)) {
+            return;
+        }
+        try {
             if (isListener && Managers.isJpa(manager)) {
                 flushBeforeLastCheck();
             }
@@ -123,6 +126,11 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
             if (transaction != null) {
                 transaction.confirm();
             }
+        } catch (RuntimeException | Error error) {
+            if (transaction != null) {
+                transaction.beforeRollback();
+            }
+            throw error;
         }
     }
 

@@ -6,6 +6,7 @@ import javax.sql.DataSource;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.transaction.PlatformTransactionManager;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.Message;
 import tallymq.internal.Engine;
 import tallymq.internal.common.Encoded;
@@ -60,7 +61,12 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
                             () -> work.run(OpenTransaction.current().forListener(pool))));
             engine.listen(new Listener(method.options(), transactions, (connection, delivery) -> {
                 ConnectionSwap.install(pool, connection);
-                method.invoke(delivery, json);
+                var watch = new RollbackWatch(manager, OpenTransaction.current().on(pool));
+                try {
+                    method.invoke(delivery, json);
+                } finally {
+                    TransactionSynchronizationManager.registerSynchronization(watch);
+                }
             }));
         }
         running = true;

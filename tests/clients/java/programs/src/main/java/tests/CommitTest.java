@@ -1,5 +1,6 @@
 package tests;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
@@ -7,36 +8,54 @@ import com.zaxxer.hikari.HikariDataSource;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
 import java.sql.Connection;
+import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
-import org.junit.jupiter.api.AutoClose;
+import java.util.concurrent.atomic.AtomicBoolean;
+import org.hibernate.Session;
+import org.hibernate.jdbc.Work;
+import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.ConfigurableTransactionManager;
 import org.springframework.transaction.TransactionExecution;
 import org.springframework.transaction.TransactionExecutionListener;
+import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.TransactionTimedOutException;
 import programs.Note;
 import programs.Services;
 import tallymq.Delivery;
+import tallymq.RetryLaterException;
 import tallymq.Subscription;
 import tallymq.TallyClient;
 import tallymq.spring.TallyListener;
 
-/** A handler's first attempt interferes with the commit. The message must still take effect once. */
+/** A handler's first attempt interferes with the commit. The message takes effect once, or is a dead letter. */
 class CommitTest {
     private final CompletableFuture<Boolean> isSettled = new CompletableFuture<>();
+    private final AtomicBoolean hasRun = new AtomicBoolean();
     private volatile TallyClient.Work<Exception> firstAttempt;
     private volatile Thread failsLate;
 
-    @AutoClose
     private App app;
+    private TallyClient client;
+
+    @AfterEach
+    void close() {
+        if (client != null) {
+            client.close();
+        }
+        app.close();
+    }
 
     class Receiving {
         @TallyListener(topic = "${topic}")
@@ -49,7 +68,7 @@ class CommitTest {
     @Test
     void anEntityFromBeforeCommitRollsBack() throws Exception {
         start("jpa");
-        assertAppliedOnce(connection -> Situations.before(() -> {
+        assertDeadLetter(0, connection -> Situations.before(() -> {
                     persist("other", () -> app.db.execute("ROLLBACK"));
                     persist(app.name, () -> {});
                 })
@@ -65,51 +84,122 @@ class CommitTest {
 
     @ParameterizedTest
     @ValueSource(strings = {"jdbc", "jpa"})
-    void aLaterExecutionListenerCatchesAnError(String kind) throws Exception {
+    void aLaterExecutionListenerEndsTheTransaction(String kind) throws Exception {
         start(kind);
         app.context.getBean(ConfigurableTransactionManager.class).addListener(new TransactionExecutionListener() {
             @Override
             public void beforeCommit(TransactionExecution execution) {
                 if (failsLate == Thread.currentThread()) {
                     failsLate = null;
-                    catchError();
+                    app.db.execute("ROLLBACK");
+                    app.db.update("INSERT INTO note VALUES (?)", app.name);
                 }
             }
         });
-        assertAppliedOnce(connection -> {
-            write(connection);
-            failsLate = Thread.currentThread();
-        });
+        assertDeadLetter(1, connection -> failsLate = Thread.currentThread());
     }
 
     @ParameterizedTest
     @CsvSource({"plain, false", "plain, true", "jdbc, false", "jpa, false"})
     void aHandlerRollsBackWritesAndCommits(String kind, boolean autoCommit) throws Exception {
         start(kind);
-        try (var client = TallyClient.builder(app.name, app.db.getDataSource())
-                .nodes(App.NODES)
-                .build()) {
-            if (kind.equals("plain")) {
-                client.listen(Subscription.to(app.name), this::handle);
-            }
-            assertAppliedOnce(connection -> {
-                connection.rollback();
-                connection.setAutoCommit(autoCommit);
-                write(connection);
-                connection.commit();
-            });
-        }
+        assertAppliedOnce(connection -> {
+            connection.rollback();
+            connection.setAutoCommit(autoCommit);
+            writeAndCommit(connection.unwrap(Connection.class));
+        });
     }
 
     @Test
-    void aTimeoutInBeforeCommitLeaksNoConnection() throws Exception {
-        start("jdbc");
+    void aHandlerTriesToCommitAndRollsBack() throws Exception {
+        start("plain");
         assertAppliedOnce(connection -> {
             write(connection);
-            Situations.before(() -> {
-                        throw new TransactionTimedOutException("too late");
-                    })
-                    .run();
+            write(connection);
+            catchThrowable(connection::commit);
+            catchThrowable(() -> connection.createStatement().getConnection().commit());
+            connection.rollback();
+        });
+    }
+
+    @ParameterizedTest
+    @CsvSource({
+        "plain, return", "plain, badSql", "plain, rollback", "jdbc, return", "jdbc, fatal",
+        "jdbc, rollbackOnly", "jdbc, callback", "jdbc, timeout", "jpa, return", "jpa, badFlush"
+    })
+    void aCommitAfterAnUnseenRollbackIsNotRepeated(String kind, String ending) throws Exception {
+        start(kind);
+        assertDeadLetter(1, connection -> {
+            if (kind.equals("jpa")) {
+                doWork(Connection::rollback);
+            } else {
+                execute(connection, "ROLLBACK");
+            }
+            writeAndCommit(connection);
+            end(connection, ending);
+        });
+    }
+
+    @ParameterizedTest
+    @CsvSource({"plain, badSql", "jdbc, rollbackOnly", "jdbc, callback", "jpa, badFlush"})
+    void anOrdinaryFailureIsRetried(String kind, String ending) throws Exception {
+        start(kind);
+        assertAppliedOnce(connection -> {
+            write(connection);
+            end(connection, ending);
+        });
+    }
+
+    @ParameterizedTest
+    @CsvSource({"plain, false", "jdbc, true"})
+    void aHandlerCatchesADeadlockWritesAndCommits(String kind, boolean rethrows) throws Exception {
+        start(kind);
+        assertAppliedOnce(connection -> {
+            try {
+                deadlock(connection);
+            } catch (SQLException error) {
+                catchThrowable(() -> writeAndCommit(connection));
+                if (rethrows) {
+                    throw error;
+                }
+            }
+        });
+    }
+
+    @Test
+    void aCommitAfterADeadlockInHibernateIsNotRepeated() throws Exception {
+        start("jpa");
+        assertAppliedOnce(connection -> doWork(raw -> {
+            catchThrowable(() -> deadlock(raw));
+            writeAndCommit(raw);
+        }));
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void aDeadlockInHibernateIsRetried(boolean hidesCause) throws Exception {
+        start("jpa");
+        assertAppliedOnce(connection -> {
+            try {
+                doWork(this::deadlock);
+            } catch (RuntimeException error) {
+                if (hidesCause) {
+                    throw new RetryLaterException("busy", Duration.ZERO);
+                }
+                catchError();
+                throw error;
+            }
+        });
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"jdbc", "jpa"})
+    void aTimeoutInBeforeCommitRollsBackAndLeaksNoConnection(String kind) throws Exception {
+        start(kind);
+        assertAppliedOnce(connection -> {
+            write(connection);
+            write(connection);
+            end(connection, "timeout");
         });
         var pool = (HikariDataSource) app.db.getDataSource();
         App.await("the connections to return", () -> pool.getHikariPoolMXBean().getActiveConnections() == 0);
@@ -123,39 +213,112 @@ class CommitTest {
         app.db.execute("DROP TABLE IF EXISTS note");
         app.db.execute("CREATE TABLE note (label VARCHAR(10))");
         app.start();
+        if (kind.equals("plain")) {
+            client = TallyClient.builder(app.name, app.db.getDataSource()).nodes(App.NODES).build();
+            client.listen(Subscription.to(app.name), this::handle);
+        }
     }
 
     private void assertAppliedOnce(TallyClient.Work<Exception> work) throws Exception {
+        assertRows(1, work);
+    }
+
+    private void assertDeadLetter(int rows, TallyClient.Work<Exception> work) throws Exception {
+        assertRows(rows, work);
+        Process list = App.cli("dead-letter", "list", app.name, app.name, "-o", "json");
+        assertThat(list.getInputStream()).asString(UTF_8).contains("without the inbox row");
+    }
+
+    private void assertRows(int rows, TallyClient.Work<Exception> work) throws Exception {
         firstAttempt = work;
         List.of("first", "last").forEach(tag -> app.send(app.message("A").withTag(tag)));
         isSettled.get(90, TimeUnit.SECONDS);
         assertThat(app.db.queryForList("SELECT 1 FROM note WHERE label = ?", app.name))
-                .hasSize(1);
+                .hasSize(rows);
     }
 
     private void handle(Connection connection, Delivery delivery) throws Exception {
         if (delivery.tag().equals("last")) {
             isSettled.complete(true);
-        } else if (delivery.attempt() == 1) {
+        } else if (!hasRun.getAndSet(true)) {
             firstAttempt.run(connection);
         } else {
             write(connection);
         }
     }
 
-    private void write(Connection connection) throws SQLException {
-        try (var statement = connection.createStatement()) {
-            statement.execute("INSERT INTO note VALUES ('" + app.name + "')");
+    private void end(Connection connection, String ending) throws Exception {
+        switch (ending) {
+            case "badSql" -> execute(connection, "no SQL");
+            case "badFlush" -> persist("too long for its column", () -> {});
+            case "fatal" -> throw new StackOverflowError();
+            case "rollback" -> connection.rollback();
+            case "rollbackOnly" -> app.transactions().executeWithoutResult(TransactionStatus::setRollbackOnly);
+            case "callback" -> Situations.before(() -> app.db.execute("no SQL")).run();
+            case "timeout" -> Situations.before(CommitTest::timeOut).run();
+            default -> {}
         }
+    }
+
+    /** Loses a real deadlock. MySQL spares the larger transaction, and PostgreSQL the one that checks later. */
+    private void deadlock(Connection connection) throws SQLException {
+        String insert = "INSERT INTO " + app.name + " VALUES ";
+        try (Connection rival = DriverManager.getConnection(App.URL)) {
+            execute(rival, "CREATE TABLE " + app.name + " (id INT PRIMARY KEY)");
+            rival.setAutoCommit(false);
+            if (App.ON_POSTGRES) {
+                execute(rival, "SET deadlock_timeout = '1h'");
+            }
+            for (int id = 1; id < 50; id++) {
+                execute(rival, insert + "(" + id + ")");
+            }
+            execute(connection, insert + "(0)");
+            var waiting = CompletableFuture.runAsync(() -> App.unchecked(() -> execute(rival, insert + "(0)")));
+            if (App.ON_POSTGRES) {
+                var other = new JdbcTemplate(new DriverManagerDataSource(App.URL));
+                String blocked = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)";
+                App.unchecked(() -> App.await("the rival", () -> other.queryForObject(blocked, Boolean.class)));
+            }
+            try {
+                execute(connection, insert + "(1)");
+            } finally {
+                waiting.join();
+            }
+        }
+    }
+
+    private void write(Connection connection) throws SQLException {
+        execute(connection, "INSERT INTO note VALUES ('" + app.name + "')");
+    }
+
+    private void writeAndCommit(Connection connection) throws SQLException {
+        write(connection);
+        execute(connection, "COMMIT");
+    }
+
+    private static void execute(Connection connection, String sql) throws SQLException {
+        try (var statement = connection.createStatement()) {
+            statement.execute(sql);
+        }
+    }
+
+    private void doWork(Work work) {
+        entities().unwrap(Session.class).doWork(work);
+    }
+
+    private EntityManager entities() {
+        return SharedEntityManagerCreator.createSharedEntityManager(app.context.getBean(EntityManagerFactory.class));
     }
 
     private void persist(String label, Runnable afterInsert) {
         var note = new Note();
         note.label = label;
         note.afterInsert = afterInsert;
-        EntityManager entities =
-                SharedEntityManagerCreator.createSharedEntityManager(app.context.getBean(EntityManagerFactory.class));
-        entities.persist(note);
+        entities().persist(note);
+    }
+
+    private static void timeOut() {
+        throw new TransactionTimedOutException("too late");
     }
 
     private void catchError() {

@@ -18,6 +18,7 @@ public final class Transaction {
     private final Connection connection;
     private final List<Runnable> endCallbacks = new ArrayList<>();
     private final Map<List<String>, Integer> countsByTopicAndTag = new HashMap<>();
+    private Runnable failureCallback = () -> {};
     private String cause = "";
     private @Nullable Work<SQLException> lastStep;
     private @Nullable Throwable failedPublish;
@@ -74,6 +75,15 @@ public final class Transaction {
         if (lastStep == null) {
             lastStep = step;
         }
+    }
+
+    public void whenFailing(Runnable callback) {
+        failureCallback = callback;
+    }
+
+    /** The owner calls this before it rolls back, unless {@link #confirm} has succeeded. */
+    public void beforeRollback() {
+        failureCallback.run();
     }
 
     public void whenEnded(Runnable callback) {

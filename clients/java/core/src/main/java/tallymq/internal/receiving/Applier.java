@@ -36,6 +36,9 @@ final class Applier {
     private static final String PARTLY_APPLIED = "The inbox row of a failed attempt has committed. "
             + "Unless the lease had passed to another consumer, the handler committed a part of its work. "
             + "Then complete the work by hand, because the inbox skips a redrive.";
+    private static final String ENDED_UNSEEN =
+            "The handler has ended its transaction, or caught an SQL error that did. "
+                    + "Its later work may have committed without the inbox row, so check that work before a redrive.";
 
     private final Listener listener;
     private final Database database;
@@ -95,8 +98,7 @@ final class Applier {
             }
             listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
-                throw new TallyException("The transaction had failed or ended during its commit, so the inbox row is "
-                        + "not stored. Let SQL errors propagate from entity listeners and other callbacks.");
+                return new Outcome.Failed(new RejectException(ENDED_UNSEEN));
             }
             return new Outcome.Applied();
         } catch (Throwable error) {
@@ -122,13 +124,16 @@ final class Applier {
             throw new RejectException("The body is damaged, or too large for the broker to decompress.");
         }
         transaction.setCause(message.raw().getCause());
+        var connection = new HandlerConnection(sql);
+        attempt.connection = connection;
+        transaction.whenFailing(connection::beforeRollback);
         transaction.verifyBy(unused -> {
-            sql.verifyMark();
+            connection.verify();
             attempt.stage = Attempt.Stage.COMMITTING;
         });
         limitTime(attempt, transaction);
         try {
-            listener.handler().handle(HandlerConnection.of(transaction.connection()), message);
+            listener.handler().handle(connection.view, message);
         } catch (Exception error) {
             // Some pools close a connection after a query's timeout, which is no outage.
             boolean isTimeout =
@@ -178,6 +183,9 @@ final class Applier {
             }
         } catch (TallyException databaseIsDown) {
             attempt.hasLostConnection = true;
+        }
+        if (attempt.connection != null && attempt.connection.mayHaveCommitted(error)) {
+            return new Outcome.Failed(new RejectException(ENDED_UNSEEN, error));
         }
         if (attempt.abortReason() == Attempt.Abort.TIMEOUT) {
             return new Outcome.Failed(new TimeoutException("The handler has exceeded its timeout."));

@@ -27,6 +27,9 @@ final class Attempt {
     Stage stage = Stage.CLAIMING;
     boolean hasLostConnection;
 
+    @Nullable
+    HandlerConnection connection;
+
     private final Thread thread = Thread.currentThread();
     private final Received message;
     private final Deadline slowAt;

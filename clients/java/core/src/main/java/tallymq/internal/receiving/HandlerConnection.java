@@ -6,27 +6,51 @@ import java.lang.reflect.Method;
 import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Statement;
 import org.jspecify.annotations.Nullable;
+import tallymq.internal.tables.Sql;
+import tallymq.internal.tables.SqlErrors;
 
-/** A handler's view of its connection, which refuses to commit. The inbox's last check makes a rollback harmless. */
-final class HandlerConnection implements InvocationHandler {
+/** Watches how a handler's transaction ends, because what follows a rollback would commit without the inbox row. */
+final class HandlerConnection {
     private static final String INVALID_TRANSACTION_TERMINATION = "2D000";
 
-    private final Connection target;
+    /** Refuses to commit, and is read-only after a rollback. */
+    final Connection view;
 
-    private HandlerConnection(Connection target) {
-        this.target = target;
+    private final Sql sql;
+    private boolean hasRolledBack;
+    private boolean hasLostMark;
+
+    HandlerConnection(Sql sql) {
+        this.sql = sql;
+        view = (Connection) proxy(Connection.class, this::onConnection);
     }
 
-    static Connection of(Connection target) {
-        return (Connection) Proxy.newProxyInstance(
-                HandlerConnection.class.getClassLoader(),
-                new Class<?>[] {Connection.class},
-                new HandlerConnection(target));
+    /** Fails unless the transaction still holds the inbox row. */
+    void verify() throws SQLException {
+        if (hasRolledBack) {
+            throw new SQLException("The handler has gone on after a rollback or a deadlock.");
+        }
+        sql.verifyMark();
     }
 
-    @Override
-    public @Nullable Object invoke(Object proxy, Method method, Object[] arguments) throws Throwable {
+    void beforeRollback() {
+        hasLostMark |= sql.hasLostMark();
+    }
+
+    /** Returns whether a failed attempt's transaction had ended unseen, as by SQL or in Hibernate's doWork. */
+    boolean mayHaveCommitted(Throwable failure) {
+        boolean isRollbackByMySql = !sql.isPostgres() && !hasRolledBack && SqlErrors.isLocked(failure);
+        return hasLostMark && !isRollbackByMySql;
+    }
+
+    private void rollBack() throws SQLException {
+        hasRolledBack = true;
+        sql.restartReadOnly();
+    }
+
+    private @Nullable Object onConnection(Object proxy, Method method, Object[] arguments) throws Throwable {
         String name = method.getName();
         if (name.equals("commit") || (name.equals("setAutoCommit") && (boolean) arguments[0])) {
             throw new SQLException(
@@ -37,13 +61,33 @@ final class HandlerConnection implements InvocationHandler {
         if (name.equals("close")) {
             return null; // The transaction's owner returns the connection to the pool.
         }
-        if (name.equals("equals")) {
-            return proxy == arguments[0];
+        if (name.equals("rollback") && method.getParameterCount() == 0) {
+            beforeRollback();
+            rollBack();
+            return null;
         }
-        try {
-            return method.invoke(target, arguments);
-        } catch (InvocationTargetException wrapper) {
-            throw wrapper.getTargetException();
-        }
+        Object result = forwardTo(sql.connection()).invoke(proxy, method, arguments);
+        return result instanceof Statement ? proxy(method.getReturnType(), forwardTo(result)) : result;
+    }
+
+    private InvocationHandler forwardTo(Object target) {
+        return (proxy, method, arguments) -> {
+            try {
+                return switch (method.getName()) {
+                    case "equals" -> proxy == arguments[0];
+                    case "getConnection" -> view;
+                    default -> method.invoke(target, arguments);
+                };
+            } catch (InvocationTargetException wrapper) {
+                if (!sql.isPostgres() && SqlErrors.isConflict(wrapper)) {
+                    rollBack(); // MySQL has rolled back, and would begin a writable transaction.
+                }
+                throw wrapper.getTargetException();
+            }
+        };
+    }
+
+    private static Object proxy(Class<?> type, InvocationHandler handler) {
+        return Proxy.newProxyInstance(HandlerConnection.class.getClassLoader(), new Class<?>[] {type}, handler);
     }
 }

@@ -38,7 +38,7 @@ public record Sql(Connection connection, boolean isPostgres) {
 
     /** Gives the transaction a mark that is lost when the transaction ends. */
     public void mark() throws SQLException {
-        execute(isPostgres ? "SET LOCAL tallymq.open = '1'" : "SAVEPOINT tallymq_open");
+        execute(isPostgres ? "SET LOCAL tallymq.open = '1'; SAVEPOINT tallymq_open" : "SAVEPOINT tallymq_open");
     }
 
     /** Fails unless the transaction still has its mark, so that COMMIT will keep all of its work. */
@@ -48,6 +48,35 @@ public record Sql(Connection connection, boolean isPostgres) {
         } else if (!exists("SELECT 1 WHERE current_setting('tallymq.open', true) = '1'")) {
             throw new SQLException("The transaction has ended early.");
         }
+    }
+
+    /** Returns whether the marked transaction has ended, except by the last statement's deadlock. Roll back next. */
+    public boolean hasLostMark() {
+        try {
+            if (isPostgres
+                    || rows("SHOW ERRORS").stream().noneMatch(row -> row.text(1).matches("1020|1213"))) {
+                verifyMarkEvenIfAborted();
+            }
+            return false;
+        } catch (SQLException error) {
+            return SqlErrors.isMissingSavepoint(error);
+        }
+    }
+
+    /** The savepoint alone would not do, because the option cleanupSavepoints of PostgreSQL's driver may release it. */
+    private void verifyMarkEvenIfAborted() throws SQLException {
+        try {
+            verifyMark();
+        } catch (SQLException abortedOrEnded) {
+            execute("ROLLBACK TO SAVEPOINT tallymq_open");
+        }
+    }
+
+    /** Rolls back, and begins a marked transaction that cannot write. It changes no setting of the session. */
+    public void restartReadOnly() throws SQLException {
+        connection.rollback();
+        execute(isPostgres ? "SET TRANSACTION READ ONLY" : "START TRANSACTION READ ONLY");
+        mark();
     }
 
     /** Fails if an error has aborted the transaction. PostgreSQL's driver would report its COMMIT as a success. */

@@ -33,6 +33,10 @@ public final class SqlErrors {
         return has(error, "23505|1062");
     }
 
+    static boolean isMissingSavepoint(Throwable error) {
+        return has(error, "3B001|25P01|1305");
+    }
+
     static boolean isMissingTable(Throwable error) {
         return has(error, "42P01|1146");
     }
