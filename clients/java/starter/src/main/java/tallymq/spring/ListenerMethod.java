@@ -9,6 +9,8 @@ import java.lang.reflect.Type;
 import java.util.List;
 import java.util.Objects;
 import org.springframework.transaction.TransactionDefinition;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.RejectException;
@@ -39,6 +41,9 @@ record ListenerMethod(
     void invoke(Delivery delivery, Json json) throws Exception {
         Object[] arguments =
                 parameters.stream().map(type -> argument(type, delivery, json)).toArray();
+        if (TransactionSynchronizationManager.isSynchronizationActive()) {
+            TransactionSynchronizationManager.registerSynchronization(new Committing());
+        }
         RUNNING.set(this);
         try {
             method.invoke(bean, arguments);
@@ -46,6 +51,29 @@ record ListenerMethod(
             ReflectionUtils.rethrowException(wrapper.getTargetException());
         } finally {
             RUNNING.remove();
+        }
+    }
+
+    /** The callbacks before the commit also run with each attempt. */
+    private final class Committing implements TransactionSynchronization {
+        @Override
+        public void beforeCommit(boolean readOnly) {
+            RUNNING.set(ListenerMethod.this);
+        }
+
+        @Override
+        public void afterCommit() {
+            RUNNING.remove();
+        }
+
+        @Override
+        public void afterCompletion(int status) {
+            RUNNING.remove();
+        }
+
+        @Override
+        public int getOrder() {
+            return HIGHEST_PRECEDENCE;
         }
     }
 

@@ -168,6 +168,7 @@ class MistakesTest {
                     in.fresh(insert);
                     fail.run();
                 }
+                case "late" -> Situations.before(() -> receive("new")).run();
                 default -> in.nested(() -> {});
             }
         }
@@ -182,12 +183,13 @@ class MistakesTest {
     }
 
     @ParameterizedTest
-    @CsvSource({"tests.MistakesTest$Careless, last", "tests.MistakesTest$Auditing, last new new"})
+    @CsvSource({"tests.MistakesTest$Careless, last", "tests.MistakesTest$Auditing, last new new new new"})
     void aFailedListenerLeavesRowsOnlyOnRequest(Class<?> bean, String expected) throws Exception {
         var app = new App(Services.pool(App.URL, 2), false, "tallymq.listener.min-backoff=10ms");
         try (App started = app.start(Situations.Scopes.class, bean)) {
             createTable(app);
-            List.of("checked", "swallowed", "new", "last").forEach(how -> app.send(app.message(how)));
+            List.of("checked", "swallowed", "new", "late", "last")
+                    .forEach(how -> app.send(app.message(how)));
             App.await("the last row", () -> rows(app).contains("last"));
             assertThat(rows(app)).containsExactly(expected.split(" "));
         }
