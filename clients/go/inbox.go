@@ -250,7 +250,8 @@ func (in *inbox[Tx]) skip(ctx context.Context, t *transaction[Tx], m *Delivery, 
 		}
 		if found && row.Offset < 0 && stored.Offset < 0 && stored.Offset != row.Offset {
 			client.log.Warn("tallymq: a message that a handler published again is skipped, although its key or body "+
-				"differs from the copy that was applied", "topic", m.Topic, "group", m.group, "id", m.ID)
+				"differs from the copy that was applied; if that handler ran only once, it has repeated a number in "+
+				"derived_from", "topic", m.Topic, "group", m.group, "id", m.ID)
 		}
 	}
 	if err := t.commit(ctx, out); err != nil {

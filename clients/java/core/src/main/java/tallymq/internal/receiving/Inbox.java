@@ -1,5 +1,6 @@
 package tallymq.internal.receiving;
 
+import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.HexFormat;
@@ -10,6 +11,7 @@ import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
 import tallymq.internal.tables.Database;
 import tallymq.internal.tables.Horizons;
 import tallymq.internal.tables.InboxRows;
@@ -23,6 +25,10 @@ final class Inbox {
     /** The broker recognizes the first two words. */
     private static final String PRUNED =
             "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
+
+    private static final String DIFFERS =
+            "Group {0} skips message {1} of {2}, although its key or body differs from the copy that was applied. "
+                    + "If the handler that published it ran only once, it has repeated a number in derived_from";
 
     private final Database database;
     private final String group;
@@ -57,8 +63,12 @@ final class Inbox {
      * @throws RejectException if the message's row may have been pruned
      */
     boolean claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
-        var place = new InboxRows.Place(message.raw().getQueue(), message.raw().getOffset());
-        if (!new InboxRows(sql, group, topic).claim(message.inboxIds(), place, message.timeMs())) {
+        var rows = new InboxRows(sql, group, topic);
+        if (!rows.claim(message.inboxRows(), message.timeMs())) {
+            long hash = message.derivedHash();
+            if (hash != 0 && rows.hasOtherHash(message.raw().getOutboxId(), hash)) {
+                Problems.LOG.log(Level.WARNING, DIFFERS, group, message.id(), topic);
+            }
             return false;
         }
         if (message.raw().getFencingToken() != 0 && !lockKey(sql, message)) {
@@ -69,7 +79,8 @@ final class Inbox {
             cached = new Cached(new Horizons(sql, group, topic).read(), snapshotExpiry);
             horizons = cached;
         }
-        if (message.firstTimeMs() < cached.byQueue().getOrDefault(place.queue(), 0L)) {
+        long queue = message.raw().getQueue();
+        if (message.firstTimeMs() < cached.byQueue().getOrDefault(queue, 0L)) {
             throw new RejectException(PRUNED);
         }
         return true;

@@ -1,9 +1,10 @@
 package tallymq.internal.receiving;
 
-import java.util.List;
 import java.util.Map;
-import java.util.stream.Stream;
+import java.util.SortedMap;
+import java.util.TreeMap;
 import tallymq.Delivery;
+import tallymq.internal.tables.InboxRows.Place;
 import tallymq.v1.ReceivedMessage;
 
 /** A leased message. */
@@ -43,13 +44,20 @@ record Received(ReceivedMessage raw) implements Delivery {
         return raw.getAttempt();
     }
 
-    /** Returns the keys of its inbox rows. They are sorted, so that concurrent claims cannot deadlock. */
-    List<String> inboxIds() {
-        return Stream.of(raw.getInboxId(), raw.getOutboxId())
-                .filter(id -> !id.isEmpty())
-                .distinct()
-                .sorted()
-                .toList();
+    /** Returns its inbox rows by id. They are sorted, so that concurrent claims cannot deadlock. */
+    SortedMap<String, Place> inboxRows() {
+        var rows = new TreeMap<String, Place>();
+        rows.put(raw.getInboxId(), new Place(raw.getQueue(), raw.getOffset()));
+        if (!raw.getOutboxId().isEmpty()) {
+            long offset = derivedHash() == 0 ? raw.getOffset() : derivedHash();
+            rows.put(raw.getOutboxId(), new Place(raw.getQueue(), offset));
+        }
+        return rows;
+    }
+
+    /** Returns the hash of its key and body if a handler published it, and otherwise 0. */
+    long derivedHash() {
+        return raw.getDerivedHash().isEmpty() ? 0 : Long.parseLong(raw.getDerivedHash());
     }
 
     long timeMs() {

@@ -3,28 +3,30 @@ package tallymq.internal.tables;
 import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
+import java.util.SortedMap;
 import java.util.TreeMap;
 
 /** One group's rows of tallymq_inbox for one topic. */
 public record InboxRows(Sql sql, String group, String topic) {
     private static final int SCANNED_MAX = 5000;
 
+    /** The row of a derived id has a negative hash of the key and body in place of the offset. */
     public record Place(long queue, long offset) {}
 
     /** Old rows by id, and the last id that was scanned, which is empty at the end. */
     public record Page(Map<String, Place> rows, String last) {}
 
     /** Inserts a message's rows, and returns whether all are new. A concurrent delivery waits here. */
-    public boolean claim(List<String> ids, Place place, long timeMs) throws SQLException {
+    public boolean claim(SortedMap<String, Place> rows, long timeMs) throws SQLException {
         int inserted = 0;
-        for (String id : ids) {
-            inserted += insert(id, place, timeMs);
+        for (var row : rows.entrySet()) {
+            inserted += insert(row.getKey(), row.getValue(), timeMs);
         }
-        if (inserted == ids.size()) {
+        if (inserted == rows.size()) {
             return true;
         }
         // The rows of an earlier copy must not be pruned before this copy's time.
-        for (String id : ids) {
+        for (String id : rows.keySet()) {
             sql.update(
                     "UPDATE tallymq_inbox SET created_ms = ? WHERE created_ms < ? AND " + byKey(),
                     timeMs,
@@ -33,12 +35,18 @@ public record InboxRows(Sql sql, String group, String topic) {
                     id);
         }
         String unused = Sql.randomId();
+        var place = new Place(0, 0);
         sql.replicateReads(() -> insert(unused, place, timeMs), () -> delete(List.of(unused), Long.MAX_VALUE));
         return false;
     }
 
     public boolean has(String id) throws SQLException {
         return sql.exists("SELECT 1 FROM tallymq_inbox WHERE " + byKey(), group, id);
+    }
+
+    public boolean hasOtherHash(String id, long hash) throws SQLException {
+        String query = "SELECT 1 FROM tallymq_inbox WHERE queue_offset < 0 AND queue_offset <> ? AND " + byKey();
+        return sql.exists(query, hash, group, id);
     }
 
     /** Scans the group's next rows in the order of the primary key, for those that were created before a time. */
