@@ -294,7 +294,7 @@ func (k *consumer) call(ctx context.Context, w *work) error {
 		return errGiveBack
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
-	case isClusterOutage(err) || context.Cause(ctx) == errPoolExhausted:
+	case isClusterOutage(err):
 		return &outage{cause: err}
 	default:
 		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)

@@ -59,8 +59,16 @@ type inbox[Tx any] struct {
 // handle applies a message unless the inbox has it. After a deadlock or a serialization failure it tries again.
 func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
 	ctx = context.WithValue(ctx, inHandler{}, in.store.db)
+	driver := in.store.driver
+	if ctx.Value(onOverflow{}) != nil {
+		in.store.client.logRarely(slog.LevelWarn, "", "tallymq: the running handlers are slow, so one more runs and the "+
+			"pool may exceed its limit by one; give the pool more connections than there are workers")
+		var end func()
+		driver, end = driver.Overflow()
+		defer end()
+	}
 	for retries := 0; ; retries++ {
-		err := in.try(ctx, m, in.options.Isolation)
+		err := in.try(ctx, driver, m, in.options.Isolation)
 		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
 			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
 			in.fenceIfFailed(ctx, m, err)
@@ -96,19 +104,13 @@ func isVerdict(err error) bool {
 }
 
 // try runs one transaction. It returns an *outage for a failure that is not the message's fault.
-func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.IsolationLevel) error {
+func (in *inbox[Tx]) try(ctx context.Context, driver tables.Driver[Tx], m *Delivery, isolation sql.IsolationLevel) error {
 	began := time.Now()
-	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation})
+	t, err := in.store.begin(ctx, driver, sql.TxOptions{Isolation: isolation})
 	if err != nil {
 		return &outage{cause: err}
 	}
 	defer t.rollBack(ctx)
-	if term, isBorrower := ctx.Value(loanTerm{}).(time.Duration); isBorrower {
-		// database/sql cannot take a connection back from a statement that ignores ctx and waits for another handler.
-		if err := t.conn.LimitLockWaits(ctx, term); err != nil {
-			return &outage{cause: err}
-		}
-	}
 	out := &Out{ctx: ctx, client: in.store.client, cause: m}
 	rows := in.rowsOf(m)
 	isNew, err := t.conn.Claim(ctx, in.place, rows)
@@ -146,7 +148,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	// SET TRANSACTION cannot change the level after the inbox's statements, but may repeat the level of BEGIN.
 	wanted, isRefused := t.guard.RefusedIsolation(err)
 	if isRefused && isolation == in.options.Isolation && wanted != isolation && !errors.Is(err, errPartlyApplied) {
-		return in.try(ctx, m, wanted)
+		return in.try(ctx, driver, m, wanted)
 	}
 	return err
 }

@@ -50,7 +50,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 func (s *Store[Tx]) Run(ctx context.Context) error {
 	s.mu.Lock()
 	if size := s.driver.PoolSize(); size > 0 && !s.hasStarted {
-		s.connections = newConnections(size, s.driver.PoolWaits, s.db.dialect)
+		s.connections = newConnections(size, s.db.dialect)
 	}
 	s.hasStarted = true
 	s.mu.Unlock()

@@ -86,7 +86,7 @@ func (s *Store[Tx]) TransactWith(ctx context.Context, options sql.TxOptions, wor
 		return err
 	}
 	defer s.client.transactions.Done()
-	t, err := s.begin(ctx, options)
+	t, err := s.begin(ctx, s.driver, options)
 	if err != nil {
 		return err
 	}
@@ -144,14 +144,14 @@ type transaction[Tx any] struct {
 	half *Half
 }
 
-func (s *Store[Tx]) begin(ctx context.Context, options sql.TxOptions) (*transaction[Tx], error) {
+func (s *Store[Tx]) begin(ctx context.Context, driver tables.Driver[Tx], options sql.TxOptions) (*transaction[Tx], error) {
 	// The limit turns a pool that is exhausted for good, as by nested transactions, into an error.
 	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
 	defer cancel()
 	err := s.db.open(ctx)
 	t := &transaction[Tx]{db: s.db, guard: tables.Guard{Dialect: s.db.dialect}}
 	if err == nil {
-		t.inner, t.tx, err = s.driver.Begin(ctx, options, &t.guard)
+		t.inner, t.tx, err = driver.Begin(ctx, options, &t.guard)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("tallymq: no transaction could be begun: %w", err)

@@ -312,11 +312,7 @@ def a_skipped_copy_that_differs_is_logged(rig: Rig) -> None:
 @scenario("small-pools", feature="pool")
 def handlers_leave_a_connection_of_a_small_pool_free(rig: Rig) -> None:
     def read_and_forward(handler: Transaction) -> None:
-        error = handler.run("pool_sql", sql="SELECT 1")
-        # If the runner is slow, the client may have lent its last connection to this handler, and taken it back.
-        is_cancelled = error and handler.sql("SELECT 1")
-        if not is_cancelled:
-            expect("the error of a read through the pool", error, None)
+        expect("the error of a read through the pool", handler.run("pool_sql", sql="SELECT 1"), None)
         rig.forward(handler)
 
     rig.broker.allow_attempts(1)

@@ -6,8 +6,9 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"regexp"
+	"strings"
 	"time"
+	"unicode"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -29,18 +30,21 @@ func New(client *tallymq.Client, pool *pgxpool.Pool) (*Store, error) {
 	if pool == nil {
 		return nil, errors.New("tallypgx: the pool is nil")
 	}
-	return tallymq.NewStore[pgx.Tx](client, driver{pool})
+	return tallymq.NewStore[pgx.Tx](client, driver{pool: pool})
 }
 
 type driver struct {
-	pool *pgxpool.Pool
+	pool       *pgxpool.Pool
+	isOverflow bool
 }
 
 func (driver) Dialect() tables.Dialect { return tables.PostgreSQL }
 
 func (d driver) PoolSize() int { return int(d.pool.Stat().MaxConns()) }
 
-func (d driver) PoolWaits() int64 { return d.pool.Stat().CanceledAcquireCount() }
+func (d driver) Overflow() (tables.Driver[pgx.Tx], func()) {
+	return driver{pool: d.pool, isOverflow: true}, func() {}
+}
 
 func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	const begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL lock_timeout = '1s'"
@@ -66,7 +70,11 @@ func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.
 		return nil, nil, err
 	}
 	trace := &trace{conn: tx.Conn().PgConn(), guard: guard}
-	return &shared{transaction{tx}, conn, trace}, &guarded{Tx: tx, guard: guard, trace: trace}, nil
+	inner := &shared{transaction: transaction{tx}, pooled: conn, trace: trace}
+	if d.isOverflow {
+		inner.leavePool()
+	}
+	return inner, &guarded{Tx: tx, guard: guard, trace: trace}, nil
 }
 
 func (driver) Adopt(tx pgx.Tx) (tables.Querier, error) {
@@ -115,8 +123,17 @@ func (t transaction) Rollback(ctx context.Context) error {
 // shared is the library's side of a transaction of the application.
 type shared struct {
 	transaction
-	conn  *pgxpool.Conn // nil once the transaction has ended
-	trace *trace
+	pooled   *pgxpool.Conn // nil once the connection has left the pool
+	trace    *trace
+	hasEnded bool
+}
+
+// leavePool lets the pool open another connection in place of this one.
+func (s *shared) leavePool() {
+	if s.pooled != nil {
+		s.pooled.Hijack()
+		s.pooled = nil
+	}
 }
 
 // Reclaim has nothing to do, because a plain pgx.Tx fails with open rows too.
@@ -124,8 +141,9 @@ func (s *shared) Reclaim() {}
 
 // Revoke takes the connection out of the pool and cuts it, since a pgx.Tx is not safe for concurrent use.
 func (s *shared) Revoke() {
-	conn := s.conn.Hijack().PgConn()
-	s.conn = nil
+	s.leavePool()
+	s.hasEnded = true
+	conn := s.tx.Conn().PgConn()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = conn.CancelRequest(ctx) // A running statement would keep its locks.
@@ -138,7 +156,7 @@ func (s *shared) Commit(ctx context.Context) error {
 }
 
 func (s *shared) Rollback(ctx context.Context) error {
-	if s.conn == nil {
+	if s.hasEnded {
 		return nil
 	}
 	defer s.release()
@@ -151,8 +169,14 @@ func (s *shared) Rollback(ctx context.Context) error {
 
 func (s *shared) release() {
 	s.trace.stop()
-	s.conn.Release()
-	s.conn = nil
+	s.hasEnded = true
+	if s.pooled != nil {
+		s.pooled.Release()
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = s.tx.Conn().Close(ctx)
 }
 
 // guarded is the application's side of a pgx.Tx.
@@ -165,12 +189,9 @@ type guarded struct {
 	messages int
 }
 
-// plainSQL matches common statements, as opposed to the name of a prepared one. A miss only costs a trace.
-var plainSQL = regexp.MustCompile(`(?im)^\s*(SELECT|INSERT|UPDATE|DELETE|WITH|SET|LOCK|SAVEPOINT|RELEASE SAVEPOINT|ROLLBACK TO)\s`)
-
 // traceIfNamed starts the trace if sql may name a prepared savepoint statement, which has no parameters.
 func (g *guarded) traceIfNamed(sql string, args []any) {
-	if len(args) == 0 && !plainSQL.MatchString(sql) {
+	if len(args) == 0 && (!strings.ContainsFunc(sql, unicode.IsSpace) || g.trace.knows(sql)) {
 		g.trace.start()
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"regexp"
 	"sync"
+	"sync/atomic"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
@@ -26,10 +27,20 @@ var (
 //
 // It only listens. A statement at each publish would fail while rows are open or another goroutine uses the connection.
 type trace struct {
-	conn     *pgconn.PgConn
-	guard    *tables.Guard
-	once     sync.Once
-	prepared map[string][]tables.SavepointStatement // nil until the trace has started
+	conn       *pgconn.PgConn
+	guard      *tables.Guard
+	once       sync.Once
+	hasStopped atomic.Bool
+	prepared   map[string][]tables.SavepointStatement // nil until the trace has started
+}
+
+// knows reports whether an earlier trace has seen a savepoint statement being prepared under this name.
+func (t *trace) knows(name string) bool {
+	if t.hasStopped.Load() {
+		return false
+	}
+	prepared, _ := t.conn.CustomData()[preparedKey].(map[string][]tables.SavepointStatement)
+	return prepared[name] != nil
 }
 
 func (t *trace) start() {
@@ -49,6 +60,7 @@ func (t *trace) start() {
 
 // stop also rules out a later start, when the connection may serve another transaction.
 func (t *trace) stop() {
+	t.hasStopped.Store(true)
 	t.once.Do(func() {})
 	if t.prepared != nil && !t.conn.IsClosed() {
 		t.conn.Frontend().Untrace()

@@ -38,7 +38,21 @@ func (d *driver) Dialect() tables.Dialect { return d.dialect }
 
 func (d *driver) PoolSize() int { return d.db.Stats().MaxOpenConnections }
 
-func (d *driver) PoolWaits() int64 { return d.db.Stats().WaitCount }
+func (d *driver) Overflow() (tables.Driver[Tx], func()) {
+	d.resize(1)
+	return d, func() { d.resize(-1) }
+}
+
+// resizing serializes the changes to a pool's limit, because several stores may share the pool.
+var resizing sync.Mutex
+
+func (d *driver) resize(change int) {
+	resizing.Lock()
+	defer resizing.Unlock()
+	if size := d.PoolSize(); size > 0 {
+		d.db.SetMaxOpenConns(max(size+change, 1))
+	}
+}
 
 func (d *driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	readCommitted := sql.TxOptions{Isolation: sql.LevelReadCommitted}

@@ -47,11 +47,6 @@ func IsConflict(err error) bool {
 	return hasCode(err, "40001", "40P01", "1020", "1213") || IsBusy(err)
 }
 
-// IsLockTimeout reports whether a statement gave up waiting for a lock.
-func IsLockTimeout(err error) bool {
-	return hasCode(err, "55P03", "1205")
-}
-
 // IsMissingTable reports whether a statement failed because a table does not exist.
 func IsMissingTable(err error) bool {
 	return hasCode(err, "42P01", "1146") || hasText(err, "no such table")

@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // Dialect is a kind of database.
@@ -57,8 +56,9 @@ type Driver[Tx any] interface {
 	Dialect() Dialect
 	// PoolSize returns the most connections that the pool opens, or 0 if it has no limit.
 	PoolSize() int
-	// PoolWaits counts waits for a connection, including at least those that have timed out.
-	PoolWaits() int64
+	// Overflow returns a driver for one transaction at a time, whose connection does not count against PoolSize. It is
+	// valid until end is called.
+	Overflow() (driver Driver[Tx], end func())
 	// BeginOwn begins one of the client's own transactions: writable, at READ COMMITTED, and with a lock timeout of
 	// one second. It fails on a replica.
 	BeginOwn(ctx context.Context) (Transaction, error)
@@ -177,15 +177,6 @@ func (c Conn) ClockMs(ctx context.Context) (int64, error) {
 		return 0, err
 	}
 	return strconv.ParseInt(row[0], 10, 64)
-}
-
-// LimitLockWaits gives the transaction a lock timeout, unless it has one. Only PostgreSQL has none by default.
-func (c Conn) LimitLockWaits(ctx context.Context, limit time.Duration) error {
-	if c.Dialect != PostgreSQL {
-		return nil
-	}
-	return c.run(ctx, "SELECT set_config('lock_timeout', ?, true) WHERE current_setting('lock_timeout') = '0'",
-		strconv.FormatInt(limit.Milliseconds(), 10))
 }
 
 // Probe fails unless the table exists and can be read.
