@@ -210,6 +210,7 @@ def test_drizzle_and_prisma_work_and_cannot_leave_the_transaction(bank, cluster,
     for table in schema.table_names():
         bank.db.execute(f"ALTER TABLE {table} SET SCHEMA tallymq")
     cluster.create_topic("credits")
+    cluster.create_topic("unread")
     cluster.create_topic("stuck", order="key")
     quick = admin_pb2.GroupSettings(backoff_ms_min=10, backoff_ms_max=10)
     administer(cluster, "PutGroup", admin_pb2.PutGroupRequest(name="orms", settings=quick))

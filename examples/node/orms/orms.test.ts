@@ -255,6 +255,30 @@ function testOrm<Db>(
     });
   }
 
+  test(`${name}: a transaction that an earlier callback has scheduled logs nothing`, async (t) => {
+    const log = captureLog(t);
+    const tally = start(t);
+    const send = () => tally.transaction((db, publish) => run(db, CREDIT).then(() => publish("unread", 0)));
+    const scheduled = await tally.transaction(async () => AsyncResource.bind(send));
+    await scheduled();
+    assert.equal(await takeSurplus(), 1);
+    assert.equal(log(), "");
+  });
+
+  test(`${name}: a transaction does not commit once close has given up during its Prepare`, async (t) => {
+    const tally = start(t);
+    const { broker } = tally.context;
+    const call = broker.call.bind(broker);
+    broker.call = async (method, request) => {
+      const reply = await call(method, request);
+      if (method === "Prepare") await Promise.race([tally.close(0), once(tally.context.abandoning, "abort")]);
+      return reply;
+    };
+    const sending = tally.transaction((db, publish) => run(db, CREDIT).then(() => publish("unread", 0)));
+    await assert.rejects(sending, /gave up/);
+    assert.equal(await takeSurplus(), 0);
+  });
+
   test(`${name}: of another pool's statements, only the callback's write to this database is logged`, async (t) => {
     const log = captureLog(t);
     const second = new pg.Pool({ ...config, max: 1 });
@@ -327,14 +351,27 @@ testOrm(
   (db, text) => db.$executeRawUnsafe(text),
 );
 
+test("a write from a callback of another pool is logged", async (t) => {
+  const log = captureLog(t);
+  const second = new pg.Pool(config);
+  const tally = new Tally({ group: "orms", database: withDrizzle(pool) });
+  t.after(() => Promise.all([tally.close(), second.end()]));
+  await second.query("SELECT 1");
+  await tally.transaction(() => new Promise((done) => second.query("SELECT 1", () => second.query(CREDIT, done))));
+  assert.equal(await takeSurplus(), 1);
+  assert.match(log(), OUTSIDE);
+});
+
 test("a transaction that outlasts Prisma's timeout does not swallow the pool's next write", async (t) => {
   const tiny = createPool({ ...config, max: 1 });
   const prisma = new PrismaClient({ adapter: new PrismaPg(tiny) });
+  const limits = { timeout: 1000, maxWait: 60_000 };
   const database: Database<unknown> = (work) =>
-    prisma.$transaction((tx) => work(tx, (...query) => tx.$queryRawUnsafe(...query)), { timeout: 1000 });
+    prisma.$transaction((tx) => work(tx, (...query) => tx.$queryRawUnsafe(...query)), limits);
   const tally = new Tally({ group: "orms", database });
   t.after(() => tally.close().then(() => tiny.end()));
-  const unrelated = AsyncResource.bind(() => tiny.query(CREDIT));
-  await assert.rejects(tally.transaction(unrelated));
+  const unrelated = t.mock.fn(AsyncResource.bind(() => tiny.query(CREDIT)));
+  // On a busy machine, the timeout may come before the callback.
+  while (unrelated.mock.callCount() === 0) await assert.rejects(tally.transaction(unrelated));
   assert.equal(await takeSurplus(), 1);
 });

@@ -89,7 +89,9 @@ pg.Client.prototype.query = new Proxy(pg.Client.prototype.query, {
       scope.hasWarned = true;
       report(`${OUTSIDE}: ${/[^'$]*/.exec(args[0].text ?? args[0])}`); // Up to the first string or parameter.
     }
-    return Reflect.apply(query, client, args);
+    // A callback would otherwise run in the scope that opened the connection.
+    const bound = args.map((each) => (typeof each === "function" ? AsyncResource.bind(each) : each));
+    return Reflect.apply(query, client, isOutside ? bound : args);
   },
 });
 // Otherwise a query that waits for a connection would run in the scope that released the connection.

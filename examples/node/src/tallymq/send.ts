@@ -5,7 +5,7 @@ import type { Context } from "./context.js";
 import { confine, type Sql, transact } from "./database.js";
 import { OutcomeUnknown, report, Unavailable } from "./errors.js";
 import { identify } from "./identity.js";
-import { Scope, TOO_LATE } from "./pool.js";
+import { Scope, scopes, TOO_LATE } from "./pool.js";
 
 const INSERT_MARKER = `INSERT INTO tallymq_txn (txn_id, state, created_ms)
   VALUES ($1, 1, EXTRACT(EPOCH FROM clock_timestamp()) * 1000)`;
@@ -38,6 +38,7 @@ export async function transaction<Db, T>(
       await sql(INSERT_MARKER, prepared.id); // Fails if a check has fenced this transaction.
     }
     if (scope.refusal) throw scope.refusal; // A statement without await may have come during Prepare.
+    context.abandoning.throwIfAborted();
     scope.isDecided = true;
     return result;
   }).catch(async (error) => {
@@ -86,7 +87,7 @@ async function prepare(context: Context, messages: Message[], database: string):
 /** Makes the messages visible. The marker may be deleted only after the broker has confirmed that. */
 export async function commit({ broker, database }: Context, { transactionId, id }: Prepared): Promise<void> {
   await broker.call("Commit", { transactionId });
-  await database((_db, sql) => sql(DELETE_MARKER, id));
+  await scopes.run(undefined, () => database((_db, sql) => sql(DELETE_MARKER, id)));
 }
 
 export async function rollBack({ broker }: Context, { transactionId }: Prepared): Promise<void> {
