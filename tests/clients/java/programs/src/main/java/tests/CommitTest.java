@@ -167,6 +167,25 @@ class CommitTest {
     }
 
     @Test
+    void aCommitAfterALockTimeoutIsNotRepeated() throws Exception {
+        start("jdbc");
+        assertDeadLetter(1, connection -> {
+            try {
+                timeOutOnLock(connection);
+            } finally {
+                execute(connection, "ROLLBACK");
+                writeAndCommit(connection);
+            }
+        });
+    }
+
+    @Test
+    void aLockTimeoutIsRetried() throws Exception {
+        start("jdbc");
+        assertAppliedOnce(this::timeOutOnLock);
+    }
+
+    @Test
     void aCommitAfterADeadlockInHibernateIsNotRepeated() throws Exception {
         start("jpa");
         assertAppliedOnce(connection -> doWork(raw -> {
@@ -284,6 +303,17 @@ class CommitTest {
             } finally {
                 waiting.join();
             }
+        }
+    }
+
+    private void timeOutOnLock(Connection connection) throws SQLException {
+        String insert = "INSERT INTO " + app.name + " VALUES (1)";
+        try (Connection rival = DriverManager.getConnection(App.URL)) {
+            execute(rival, "CREATE TABLE " + app.name + " (id INT PRIMARY KEY)");
+            rival.setAutoCommit(false);
+            execute(rival, insert);
+            execute(connection, App.ON_POSTGRES ? "SET LOCAL lock_timeout = 1" : "SET innodb_lock_wait_timeout = 1");
+            execute(connection, insert);
         }
     }
 

@@ -41,8 +41,8 @@ final class HandlerConnection {
 
     /** Returns whether a failed attempt's transaction had ended unseen, as by SQL or in Hibernate's doWork. */
     boolean mayHaveCommitted(Throwable failure) {
-        boolean isRollbackByMySql = !sql.isPostgres() && !hasRolledBack && SqlErrors.isLocked(failure);
-        return hasLostMark && !isRollbackByMySql;
+        boolean isExplained = !hasRolledBack && SqlErrors.isRollbackByMySql(failure);
+        return hasLostMark && !isExplained;
     }
 
     private void rollBack() throws SQLException {
@@ -79,7 +79,7 @@ final class HandlerConnection {
                     default -> method.invoke(target, arguments);
                 };
             } catch (InvocationTargetException wrapper) {
-                if (!sql.isPostgres() && SqlErrors.isConflict(wrapper)) {
+                if (SqlErrors.isRollbackByMySql(wrapper)) {
                     rollBack(); // MySQL has rolled back, and would begin a writable transaction.
                 }
                 throw wrapper.getTargetException();

@@ -53,14 +53,20 @@ public record Sql(Connection connection, boolean isPostgres) {
     /** Returns whether the marked transaction has ended, except by the last statement's deadlock. Roll back next. */
     public boolean hasLostMark() {
         try {
-            if (isPostgres
-                    || rows("SHOW ERRORS").stream().noneMatch(row -> row.text(1).matches("1020|1213"))) {
+            if (isPostgres || !hasMySqlRolledBack()) {
                 verifyMarkEvenIfAborted();
             }
             return false;
         } catch (SQLException error) {
             return SqlErrors.isMissingSavepoint(error);
         }
+    }
+
+    private boolean hasMySqlRolledBack() throws SQLException {
+        List<Row> errors = rows("SHOW ERRORS");
+        boolean includesTimeouts = exists("SELECT 1 FROM DUAL WHERE @@innodb_rollback_on_timeout");
+        String codes = includesTimeouts ? "1020|1205|1213" : "1020|1213";
+        return errors.stream().anyMatch(row -> row.text(1).matches(codes));
     }
 
     /** The savepoint alone would not do, because the option cleanupSavepoints of PostgreSQL's driver may release it. */

@@ -21,6 +21,11 @@ public final class SqlErrors {
                 .findFirst();
     }
 
+    /** The SQLSTATE would not do: MySQL's driver gives 40001 to a lock timeout too, which undoes one statement. */
+    public static boolean isRollbackByMySql(Throwable error) {
+        return has(error, "1020|1213");
+    }
+
     public static boolean isLocked(Throwable error) {
         return isConflict(error) || has(error, "55P03|1205");
     }
