@@ -190,9 +190,11 @@ soak-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql' --durations 12 \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
+# The oldest drivers are compiled for the Python of .venv.
 soak-python314: .venv/installed
 	@$(NEEDS314); $(INSTALL314) $(SDK_SOAK_TOOLS); \
-	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql' tests/sdk $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql and not needs_oldest_drivers' tests/sdk \
+		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster
