@@ -10,6 +10,7 @@ import logging
 import struct
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 
 from tallymq.raftlog.errors import LogDamaged, LogFull
 from tallymq.raftlog.storage.disk import Disk, DiskFile
@@ -29,6 +30,8 @@ from tallymq.raftlog.wal.shard_log import ShardLog, count_shards
 
 LOG = logging.getLogger(__name__)
 
+_MISSING_COUNTED_MAX = 1_000
+"""A damaged checkpoint may name billions of segments."""
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
 FULL_SIZE_SEGMENTS_MIN = 4
 """A new segment gets its full size only if this many fit on the disk.
@@ -204,10 +207,12 @@ def _check_beginning(segments: Segments, checkpoint: Checkpoint, newest: int, *,
             f"The log begins with segment {numbers[0]}, but the store has no checkpoint: the log or the store "
             "was lost or belongs to another node."
         )
-    missing = [number for number in checkpoint.earlier_segments() if number not in segments]
+    absent = (number for number in checkpoint.earlier_segments() if number not in segments)
+    missing = list(islice(absent, _MISSING_COUNTED_MAX))
     if known and missing:
+        count = f"at least {len(missing)}" if len(missing) == _MISSING_COUNTED_MAX else len(missing)
         raise LogDamaged(
-            f"Segment {missing[0]} of the log is missing but still needed ({len(missing)} "
+            f"Segment {missing[0]} of the log is missing but still needed ({count} "
             f"missing in all, the log begins with segment {checkpoint.first_segment}); nothing was changed."
         )
     start = checkpoint.start
