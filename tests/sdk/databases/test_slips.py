@@ -449,7 +449,7 @@ async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(ki
 
 @only("pymysql", "sqlalchemy-session-pymysql")
 async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
-    kit.bank.ask(f"CREATE OR REPLACE PROCEDURE credit(amount int) BEGIN {ADD}amount; COMMIT; END")
+    kit.bank.ask(f"CREATE PROCEDURE IF NOT EXISTS credit(amount int) BEGIN {ADD}amount; COMMIT; END")
     tally = client(kit, place)
 
     @tally.consumer("in", group="bank", batch=10, concurrency=1, retry=Retry(1))
@@ -468,7 +468,7 @@ async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
 
 @only("pymysql", "sqlalchemy-session-pymysql")
 async def test_a_block_reports_a_procedure_that_ends_its_transaction(kit, place, caplog):
-    kit.bank.ask("CREATE OR REPLACE PROCEDURE give_up() ROLLBACK")
+    kit.bank.ask("CREATE PROCEDURE IF NOT EXISTS give_up() ROLLBACK")
 
     def transfer(error):
         with tally.transaction(db) as tx:
