@@ -85,13 +85,14 @@ pg.Client.prototype.query = new Proxy(pg.Client.prototype.query, {
   apply(query, client: pg.Client, args) {
     const scope = scopes.getStore();
     const isOutside = scope && !owners.has(client) && client.database === scope.connection?.database;
-    if (isOutside && !scope.hasWarned && WRITE.test(sqlOf(args[0]))) {
+    if (!isOutside) return Reflect.apply(query, client, args);
+    if (!scope.hasWarned && WRITE.test(sqlOf(args[0]))) {
       scope.hasWarned = true;
       report(`${OUTSIDE}: ${/[^'$]*/.exec(args[0].text ?? args[0])}`); // Up to the first string or parameter.
     }
     // A callback would otherwise run in the scope that opened the connection.
     const bound = args.map((each) => (typeof each === "function" ? AsyncResource.bind(each) : each));
-    return Reflect.apply(query, client, isOutside ? bound : args);
+    return Reflect.apply(query, client, bound);
   },
 });
 // Otherwise a query that waits for a connection would run in the scope that released the connection.
