@@ -12,7 +12,7 @@ from tests.conformance.broker import QUEUES, label_of
 from tests.conformance.program import ProgramError, Transaction
 from tests.conformance.rig import CHECK_AFTER_MS, STEPS_MAX, Rig, expect, scenario
 from tests.conformance.sending import BAD_STATEMENT, play
-from tests.support.waiting import DEADLINE_S, wait_for
+from tests.support.waiting import DEADLINE_S
 
 LEASE_MS = 5_000
 """Short enough to wait for, and long enough to be renewed in time on a busy machine."""
@@ -306,7 +306,7 @@ def a_skipped_copy_that_differs_is_logged(rig: Rig) -> None:
     first, _, other = broker.stored(broker.incoming)
     hashes = rig.database.run(f"SELECT queue_offset FROM tallymq_inbox WHERE message_id = '{first.outbox_id}'")
     expect("the hash in the row of the derived id", hashes, [int(first.derived_hash)])
-    wait_for("a warning with the skipped message's id", lambda: other.id.encode() in rig.program.log.read_bytes())
+    rig.wait_for("a warning with the skipped message's id", lambda: other.id.encode() in rig.program.log.read_bytes())
 
 
 @scenario("small-pools", feature="pool")
