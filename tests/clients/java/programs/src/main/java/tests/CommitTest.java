@@ -15,6 +15,7 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.logging.Logger;
 import org.hibernate.Session;
 import org.hibernate.jdbc.Work;
 import org.junit.jupiter.api.AfterEach;
@@ -177,6 +178,28 @@ class CommitTest {
                 writeAndCommit(connection);
             }
         });
+    }
+
+    @Test
+    void aCommitAfterARethrownDeadlockIsNotRepeatedInSilence() throws Exception {
+        start("jpa");
+        var warning = new CompletableFuture<Boolean>();
+        Logger logger = Logger.getLogger("tallymq");
+        logger.setFilter(line -> !line.getMessage().contains("after a deadlock") || warning.complete(true));
+        Work work = raw -> {
+            try {
+                deadlock(raw);
+            } finally {
+                raw.rollback();
+                writeAndCommit(raw);
+            }
+        };
+        try {
+            assertRows(App.ON_POSTGRES ? 1 : 2, connection -> doWork(work));
+            assertThat(warning.isDone()).isEqualTo(!App.ON_POSTGRES);
+        } finally {
+            logger.setFilter(null);
+        }
     }
 
     @Test

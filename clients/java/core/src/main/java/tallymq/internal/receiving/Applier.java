@@ -39,6 +39,8 @@ final class Applier {
     private static final String ENDED_UNSEEN =
             "The handler has ended its transaction, or caught an SQL error that did. "
                     + "Its later work may have committed without the inbox row, so check that work before a redrive.";
+    private static final String AFTER_DEADLOCK =
+            "The handler of message {0} ran SQL after a deadlock. If it committed that work, a retry repeats the work.";
 
     private final Listener listener;
     private final Database database;
@@ -184,8 +186,11 @@ final class Applier {
         } catch (TallyException databaseIsDown) {
             attempt.hasLostConnection = true;
         }
-        if (attempt.connection != null && attempt.connection.mayHaveCommitted(error)) {
-            return new Outcome.Failed(new RejectException(ENDED_UNSEEN, error));
+        if (attempt.connection != null && attempt.connection.hasEndedUnseen()) {
+            if (!attempt.connection.isEndExplainedBy(error)) {
+                return new Outcome.Failed(new RejectException(ENDED_UNSEEN, error));
+            }
+            Problems.LOG.log(Level.WARNING, AFTER_DEADLOCK, message.id());
         }
         if (attempt.abortReason() == Attempt.Abort.TIMEOUT) {
             return new Outcome.Failed(new TimeoutException("The handler has exceeded its timeout."));

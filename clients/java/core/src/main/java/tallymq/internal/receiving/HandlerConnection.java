@@ -40,9 +40,13 @@ final class HandlerConnection {
     }
 
     /** Returns whether a failed attempt's transaction had ended unseen, as by SQL or in Hibernate's doWork. */
-    boolean mayHaveCommitted(Throwable failure) {
-        boolean isExplained = !hasRolledBack && SqlErrors.isRollbackByMySql(failure);
-        return hasLostMark && !isExplained;
+    boolean hasEndedUnseen() {
+        return hasLostMark;
+    }
+
+    /** Returns whether this failure alone would have ended the transaction unseen. */
+    boolean isEndExplainedBy(Throwable failure) {
+        return !hasRolledBack && SqlErrors.isRollbackByMySql(failure);
     }
 
     private void rollBack() throws SQLException {
