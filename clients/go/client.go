@@ -78,7 +78,7 @@ type Client struct {
 	database      atomic.Pointer[database]
 	startSessions sync.Once
 	turns         *turns
-	warnedCallers sync.Map // the lines that have called Publish inside a transaction
+	warnedCallers sync.Map // the application's lines that have had a warning
 	logged        sync.Map // when each recurring problem was last logged
 }
 
@@ -205,6 +205,13 @@ func (c *Client) logRarely(level slog.Level, subject, message string, args ...an
 	}
 	c.logged.Store(key, time.Now())
 	c.log.Log(c.alive, level, message, args...)
+}
+
+// warnCallerOnce logs a warning about a line of the application, unless that line has had one.
+func (c *Client) warnCallerOnce(caller, message string, args ...any) {
+	if _, isKnown := c.warnedCallers.LoadOrStore(caller, true); !isKnown {
+		c.log.With("caller", caller).Warn(message, args...)
+	}
 }
 
 // Publish stores a message, which becomes visible at once, and returns its id. The client resends it until the

@@ -23,12 +23,9 @@ func (c *Client) warnInTransaction(ctx context.Context, topic string) {
 		return
 	}
 	_, file, line, _ := runtime.Caller(2)
-	caller := fmt.Sprint(file, ":", line)
-	if _, isKnown := c.warnedCallers.LoadOrStore(caller, true); !isKnown {
-		c.log.Warn("tallymq: Client.Publish sends at once inside a database transaction: the message is sent even if the "+
-			"transaction rolls back, and again if it is retried. Use out.Publish, or tallymq.Immediate(ctx) if this is meant",
-			"caller", caller, "topic", topic)
-	}
+	c.warnCallerOnce(fmt.Sprint(file, ":", line), "tallymq: Client.Publish sends at once inside a database transaction: "+
+		"the message is sent even if the transaction rolls back, and again if it is retried. Use out.Publish, or "+
+		"tallymq.Immediate(ctx) if this is meant", "topic", topic)
 }
 
 // markStack runs the function of a transaction. Transact passes no context to that function, so only the stack shows

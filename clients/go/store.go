@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -214,11 +213,9 @@ func (t *transaction[Tx]) commit(ctx context.Context, out *Out) error {
 }
 
 func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) error {
-	if isUndone, isInDoubt := t.guard.Savepoints.Reported(); isUndone {
-		return ErrTxUndone
-	} else if isInDoubt {
-		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a rollback to an unknown "+
-			"savepoint may have undone its work; pass the text of savepoint statements to tx.Exec")
+	for _, caller := range t.guard.Bypasses() {
+		t.db.client.warnCallerOnce(caller, "tallymq: a transaction that publishes has called Conn(). If it rolls back a "+
+			"savepoint on that connection, its messages are still sent. Set and roll back savepoints through tx itself")
 	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)
 	if err != nil {

@@ -7,7 +7,8 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"golang.org/x/sync/errgroup"
 
 	"tallymq.example/tallymq"
@@ -83,70 +84,74 @@ func TestSavepointsInPreparedStatements(t *testing.T) {
 	})
 }
 
-func TestSavepointsOnPgxConnection(t *testing.T) {
+func TestSavepointsInNamedStatements(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
-		client, s := d.pgxStore(d.pool(1), tallymq.Config{})
+		pool := d.pool(1)
+		client, s := d.pgxStore(pool, tallymq.Config{})
+		must(d.T, pgx.BeginFunc(d.ctx, pool, func(tx pgx.Tx) error {
+			for step, text := range savepointSteps {
+				must(d.T, errorOf(tx.Prepare(d.ctx, step, text)))
+			}
+			return errorOf(tx.Prepare(d.ctx, "finish", "COMMIT"))
+		}))
 		exec := func(tx pgx.Tx, statement string) error { return errorOf(tx.Exec(d.ctx, statement)) }
 		try := func(name string, run func(pgx.Tx, string) error) {
 			trySavepoints(d, s, name, exec, func(tx pgx.Tx) execer { return func(step string) error { return run(tx, step) } })
 		}
 		try("batch", func(tx pgx.Tx, step string) error {
 			var batch pgx.Batch
-			batch.Queue(savepointSteps[step])
-			return tx.Conn().SendBatch(d.ctx, &batch).Close()
+			batch.Queue(step)
+			return tx.SendBatch(d.ctx, &batch).Close()
 		})
-		try("conn", func(tx pgx.Tx, step string) error { return errorOf(tx.Conn().Exec(d.ctx, savepointSteps[step])) })
-		must(d.T, s.Transact(d.ctx, func(tx pgx.Tx, _ *tallymq.Out) error {
-			for step, text := range savepointSteps {
-				must(d.T, errorOf(tx.Prepare(d.ctx, step, text)))
-			}
-			return nil
-		}))
-		try("named", exec)
-		try("pgconn", func(tx pgx.Tx, step string) error {
-			return tx.Conn().PgConn().Exec(d.ctx, "SELECT 1;\n"+savepointSteps[step]).Close()
+		try("exec", exec)
+		try("prepare", func(tx pgx.Tx, step string) error {
+			must(d.T, errorOf(tx.Prepare(d.ctx, "never run", "ROLLBACK TO a")))
+			return exec(tx, step)
 		})
-		try("rows", func(tx pgx.Tx, step string) error {
-			rows, _ := tx.Query(d.ctx, "SELECT 1")
+		try("query", func(tx pgx.Tx, step string) error {
+			rows, _ := tx.Query(d.ctx, step)
 			rows.Close()
-			return errorOf(rows.Conn().Exec(d.ctx, savepointSteps[step]))
+			return rows.Err()
 		})
+		wantError(d.T, s.Transact(d.ctx, func(tx pgx.Tx, _ *tallymq.Out) error {
+			return errors.Join(exec(tx, insert("early")), exec(tx, "finish"))
+		}), tallymq.ErrTxControl)
 		equal(d.T, d.delivered(client), d.effects())
-		equal(d.T, d.countLogs("unknown savepoint"), 0)
 	})
 }
 
-func TestSavepointsAroundPublishOnBusyConnection(t *testing.T) {
+func TestPgxConnWarnsOnceForEachLineThatPublishes(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
-		client, s := d.pgxStore(d.pool(1), tallymq.Config{})
-		run := func(name string, ending ...string) error {
-			return s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
-				conn := tx.Conn()
-				conn.Exec(d.ctx, "SAVEPOINT a; SELECT 1 / 0; RELEASE a")
-				must(d.T, errorOf(tx.Exec(d.ctx, "ROLLBACK TO a")))
-				rows, _ := conn.Query(d.ctx, insert(name)+" RETURNING name")
-				var group errgroup.Group
-				group.Go(func() error { return out.Publish(d.message("k", name)) })
-				rows.Close()
-				must(d.T, group.Wait())
-				var batch pgconn.Batch // The trace has its results, but not its statements.
-				for _, statement := range ending {
-					batch.ExecParams(statement, nil, nil, nil, nil)
+		_, s := d.pgxStore(d.pool(1), tallymq.Config{})
+		for messages, warnings := range []int{0, 2, 2} {
+			must(d.T, s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+				for range messages {
+					out.Publish(d.message("k", ""))
 				}
-				return conn.PgConn().ExecBatch(d.ctx, &batch).Close()
-			})
+				rows, _ := tx.Query(d.ctx, "SELECT 1")
+				rows.Close()
+				must(d.T, rows.Conn().Ping(d.ctx))
+				return tx.Conn().Ping(d.ctx)
+			}))
+			equal(d.T, d.countLogs("savepoints_test.go:"), warnings)
 		}
-		wantError(d.T, run("undone", "ROLLBACK TO a"), tallymq.ErrTxUndone)
-		wantError(d.T, run("ended", "ROLLBACK"), tallymq.ErrTxEnded)
-		must(d.T, run("a", "RELEASE a", "SAVEPOINT b", "ROLLBACK TO b"))
-		equal(d.T, d.countLogs("unknown savepoint"), 0)
-		must(d.T, run("b", "SAVEPOINT b", "ROLLBACK TO b"))
-		equal(d.T, d.countLogs("unknown savepoint"), 1)
-		must(d.T, s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
-			out.Publish(d.message("k", "c"))
-			pgx.BeginFunc(d.ctx, tx, func(inner pgx.Tx) error { return errorOf(inner.Conn().Exec(d.ctx, "nonsense")) })
-			return errorOf(tx.Exec(d.ctx, insert("c")))
+	})
+}
+
+func TestPgxConnLeavesConnectionUnchanged(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		pool := d.pool(1)
+		_, s := d.pgxStore(pool, tallymq.Config{})
+		must(d.T, pool.AcquireFunc(d.ctx, func(conn *pgxpool.Conn) error {
+			conn.Conn().PgConn().Frontend().Trace(d, pgproto3.TracerOptions{})
+			return nil
 		}))
-		equal(d.T, d.delivered(client), d.effects())
+		must(d.T, s.Transact(d.ctx, func(tx pgx.Tx, _ *tallymq.Out) error {
+			var group errgroup.Group
+			group.Go(func() error { return errorOf(tx.Exec(d.ctx, "SELECT 1")) })
+			conn := tx.Conn() // A program does this to cancel a running query.
+			return errors.Join(group.Wait(), errorOf(conn.Exec(d.ctx, "SELECT 'traced'")))
+		}))
+		equal(d.T, d.countLogs("SELECT 'traced'"), 1)
 	})
 }

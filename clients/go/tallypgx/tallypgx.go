@@ -6,12 +6,10 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"strings"
+	"sync/atomic"
 	"time"
-	"unicode"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 
 	"tallymq.example/tallymq"
@@ -69,12 +67,11 @@ func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.
 		conn.Release()
 		return nil, nil, err
 	}
-	trace := &trace{conn: tx.Conn().PgConn(), guard: guard}
-	inner := &shared{transaction: transaction{tx}, pooled: conn, trace: trace}
+	inner := &shared{transaction: transaction{tx}, pooled: conn}
 	if d.isOverflow {
 		inner.leavePool()
 	}
-	return inner, &guarded{Tx: tx, guard: guard, trace: trace}, nil
+	return inner, &guarded{Tx: tx, guard: guard, hasEnded: &inner.hasEnded}, nil
 }
 
 func (driver) Adopt(tx pgx.Tx) (tables.Querier, error) {
@@ -124,8 +121,7 @@ func (t transaction) Rollback(ctx context.Context) error {
 type shared struct {
 	transaction
 	pooled   *pgxpool.Conn // nil once the connection has left the pool
-	trace    *trace
-	hasEnded bool
+	hasEnded atomic.Bool
 }
 
 // leavePool lets the pool open another connection in place of this one.
@@ -142,7 +138,7 @@ func (s *shared) Reclaim() {}
 // Revoke takes the connection out of the pool and cuts it, since a pgx.Tx is not safe for concurrent use.
 func (s *shared) Revoke() {
 	s.leavePool()
-	s.hasEnded = true
+	s.hasEnded.Store(true)
 	conn := s.tx.Conn().PgConn()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -156,7 +152,7 @@ func (s *shared) Commit(ctx context.Context) error {
 }
 
 func (s *shared) Rollback(ctx context.Context) error {
-	if s.hasEnded {
+	if s.hasEnded.Load() {
 		return nil
 	}
 	defer s.release()
@@ -168,8 +164,7 @@ func (s *shared) Rollback(ctx context.Context) error {
 }
 
 func (s *shared) release() {
-	s.trace.stop()
-	s.hasEnded = true
+	s.hasEnded.Store(true)
 	if s.pooled != nil {
 		s.pooled.Release()
 		return
@@ -177,101 +172,4 @@ func (s *shared) release() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = s.tx.Conn().Close(ctx)
-}
-
-// guarded is the application's side of a pgx.Tx.
-type guarded struct {
-	pgx.Tx
-	guard       *tables.Guard
-	trace       *trace
-	isSavepoint bool
-	// messages is how many messages had been published when the savepoint was set.
-	messages int
-}
-
-// traceIfNamed starts the trace if sql may name a prepared savepoint statement, which has no parameters.
-func (g *guarded) traceIfNamed(sql string, args []any) {
-	if len(args) == 0 && (!strings.ContainsFunc(sql, unicode.IsSpace) || g.trace.knows(sql)) {
-		g.trace.start()
-	}
-}
-
-func (g *guarded) Conn() *pgx.Conn {
-	g.trace.start()
-	return g.Tx.Conn()
-}
-
-func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
-	savepoint, err := g.Tx.Begin(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &guarded{Tx: savepoint, guard: g.guard, trace: g.trace, isSavepoint: true, messages: g.guard.Savepoints.NoteBegin()}, nil
-}
-
-func (g *guarded) Commit(ctx context.Context) error {
-	if !g.isSavepoint {
-		return g.guard.Refuse()
-	}
-	return g.Tx.Commit(ctx)
-}
-
-func (g *guarded) Rollback(ctx context.Context) error {
-	if !g.isSavepoint {
-		return g.guard.Refuse()
-	}
-	err := g.Tx.Rollback(ctx)
-	if !errors.Is(err, pgx.ErrTxClosed) {
-		g.guard.Savepoints.NoteRollback(g.messages)
-	}
-	return err
-}
-
-func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	g.traceIfNamed(sql, args)
-	if err := g.guard.Admit(ctx, sql); err != nil {
-		return pgconn.CommandTag{}, err
-	}
-	return g.Tx.Exec(ctx, sql, args...)
-}
-
-func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
-	if tables.PostgreSQL.SavepointStatements(sql) != nil {
-		g.trace.start()
-	} else if err := g.guard.Admit(ctx, sql); err != nil {
-		return nil, err
-	}
-	return g.Tx.Prepare(ctx, name, sql)
-}
-
-func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
-	g.traceIfNamed(sql, args)
-	rows, err := g.Tx.Query(g.guard.Context(ctx, sql), sql, args...)
-	return guardedRows{rows, g.trace}, err
-}
-
-func (g *guarded) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	g.traceIfNamed(sql, args)
-	return g.Tx.QueryRow(g.guard.Context(ctx, sql), sql, args...)
-}
-
-func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
-	for _, query := range batch.QueuedQueries {
-		g.traceIfNamed(query.SQL, query.Arguments)
-	}
-	for _, query := range batch.QueuedQueries {
-		ctx = g.guard.Context(ctx, query.SQL)
-	}
-	return g.Tx.SendBatch(ctx, batch)
-}
-
-// guardedRows is the application's side of a result.
-type guardedRows struct {
-	pgx.Rows
-	trace *trace
-}
-
-func (r guardedRows) Conn() *pgx.Conn {
-	r.trace.start()
-	return r.Rows.Conn()
 }

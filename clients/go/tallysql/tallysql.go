@@ -76,7 +76,7 @@ func (g *guarded) Rollback() error { return g.guard.Refuse() }
 func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 	// No method returns a statement's text.
 	query := reflect.ValueOf(stmt).Elem().FieldByName("query").String()
-	if g.guard.Dialect.SavepointStatements(query) != nil {
+	if g.guard.Dialect.HasSavepointStatement(query) {
 		if forwarded, err := g.unwrap().PrepareContext(ctx, query); err == nil {
 			return forwarded
 		}
@@ -109,7 +109,7 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
 	// The guard sees each run of a forwarded statement. The others must belong to the pool, because GORM caches them
 	// and binds them to its own transactions.
-	if g.guard.Dialect.SavepointStatements(query) != nil {
+	if g.guard.Dialect.HasSavepointStatement(query) {
 		return g.unwrap().PrepareContext(ctx, query)
 	}
 	if err := g.admit(ctx, query); err != nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -65,6 +66,26 @@ type Guard struct {
 	isolation sql.IsolationLevel
 	// isReset is set after RESET ALL, which removes PostgreSQL's mark.
 	isReset bool
+	// bypasses are the lines of the application that have taken the underlying connection.
+	bypasses []string
+}
+
+// NoteBypass is called by a method that hands out the underlying connection. It records that method's caller.
+func (g *Guard) NoteBypass() {
+	_, file, line, _ := runtime.Caller(2)
+	caller := fmt.Sprint(file, ":", line)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !slices.Contains(g.bypasses, caller) {
+		g.bypasses = append(g.bypasses, caller)
+	}
+}
+
+// Bypasses returns the lines that may have run statements which the guard has not seen.
+func (g *Guard) Bypasses() []string {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.bypasses
 }
 
 // Refuse records an attempt to end the transaction, and returns the error for it.
@@ -93,7 +114,7 @@ func (g *Guard) Admit(ctx context.Context, script string) error {
 		switch {
 		case harmless.MatchString(words):
 		case savepointControl.MatchString(words):
-			g.Savepoints.noteStatement(g.Dialect.savepointStatement(head))
+			g.Savepoints.noteStatement(strings.ToUpper(head[0]), g.Dialect.name(head[len(head)-1]))
 		case isCertain && ending.MatchString(words), isBracket && bracket.MatchString(words):
 			g.refusal = ErrControl
 			return g.refusal

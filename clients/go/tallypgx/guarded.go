@@ -1,0 +1,115 @@
+package tallypgx
+
+import (
+	"context"
+	"errors"
+	"reflect"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"tallymq.example/tallymq/internal/tables"
+)
+
+// guarded is the application's side of a pgx.Tx.
+type guarded struct {
+	pgx.Tx
+	guard       *tables.Guard
+	hasEnded    *atomic.Bool
+	isSavepoint bool
+	// messages is how many messages had been published when the savepoint was set.
+	messages int
+}
+
+// textOf returns the SQL that pgx runs for an argument that may be the name of a prepared statement.
+func (g *guarded) textOf(sql string) string {
+	if g.hasEnded.Load() {
+		return sql // The connection may serve another goroutine by now.
+	}
+	// No method returns a prepared statement by its name.
+	prepared := reflect.ValueOf(g.Tx.Conn()).Elem().FieldByName("preparedStatements")
+	if !prepared.IsValid() || prepared.Type() != reflect.TypeFor[map[string]*pgconn.StatementDescription]() {
+		return sql
+	}
+	if statement := prepared.MapIndex(reflect.ValueOf(sql)); statement.IsValid() {
+		return statement.Elem().FieldByName("SQL").String()
+	}
+	return sql
+}
+
+// Conn only leads to a warning, because watching the connection would break correct programs. pgx's protocol trace is
+// slow and replaces the application's own, and a statement at each publish fails on a busy connection.
+func (g *guarded) Conn() *pgx.Conn {
+	g.guard.NoteBypass()
+	return g.Tx.Conn()
+}
+
+func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
+	savepoint, err := g.Tx.Begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &guarded{Tx: savepoint, guard: g.guard, hasEnded: g.hasEnded, isSavepoint: true, messages: g.guard.Savepoints.Messages()}, nil
+}
+
+func (g *guarded) Commit(ctx context.Context) error {
+	if !g.isSavepoint {
+		return g.guard.Refuse()
+	}
+	return g.Tx.Commit(ctx)
+}
+
+func (g *guarded) Rollback(ctx context.Context) error {
+	if !g.isSavepoint {
+		return g.guard.Refuse()
+	}
+	err := g.Tx.Rollback(ctx)
+	if !errors.Is(err, pgx.ErrTxClosed) {
+		g.guard.Savepoints.NoteRollback(g.messages)
+	}
+	return err
+}
+
+func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	if err := g.guard.Admit(ctx, g.textOf(sql)); err != nil {
+		return pgconn.CommandTag{}, err
+	}
+	return g.Tx.Exec(ctx, sql, args...)
+}
+
+func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
+	if !tables.PostgreSQL.HasSavepointStatement(sql) { // A savepoint statement counts only when it runs.
+		if err := g.guard.Admit(ctx, sql); err != nil {
+			return nil, err
+		}
+	}
+	return g.Tx.Prepare(ctx, name, sql)
+}
+
+func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	rows, err := g.Tx.Query(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
+	return guardedRows{rows, g.guard}, err
+}
+
+func (g *guarded) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	return g.Tx.QueryRow(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
+}
+
+func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	for _, query := range batch.QueuedQueries {
+		ctx = g.guard.Context(ctx, g.textOf(query.SQL))
+	}
+	return g.Tx.SendBatch(ctx, batch)
+}
+
+// guardedRows is the application's side of a result.
+type guardedRows struct {
+	pgx.Rows
+	guard *tables.Guard
+}
+
+func (r guardedRows) Conn() *pgx.Conn {
+	r.guard.NoteBypass()
+	return r.Rows.Conn()
+}
