@@ -84,6 +84,16 @@ func TestGORM(t *testing.T) {
 			}), tallymq.ErrTxControl)
 		}
 		equal(d.T, d.effects(), nil)
+
+		// GORM caches these statements in a store's transaction, and then uses them in one of its own.
+		undo := func(g *gorm.DB, step func() error) error {
+			return errors.Join(g.Exec("SAVEPOINT a").Error, step(), g.Exec("ROLLBACK TO a").Error)
+		}
+		wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, out *tallymq.Out) error {
+			return undo(bind(tx).Session(&gorm.Session{PrepareStmt: true}), func() error { return out.Publish(d.message("k", "")) })
+		}), tallymq.ErrTxUndone)
+		must(d.T, orm.Transaction(func(g *gorm.DB) error { return undo(g, func() error { return create(g) }) }))
+		equal(d.T, d.effects(), nil)
 	})
 }
 

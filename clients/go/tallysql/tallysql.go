@@ -5,11 +5,13 @@
 package tallysql
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"errors"
 	"fmt"
 	"reflect"
+	"runtime/debug"
 	"sync/atomic"
 
 	"tallymq.example/tallymq"
@@ -107,15 +109,22 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 }
 
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
-	// The guard sees each run of a forwarded statement. The others must belong to the pool, because GORM caches them
-	// and binds them to its own transactions.
 	if g.guard.Dialect.HasSavepointStatement(query) {
-		return g.unwrap().PrepareContext(ctx, query)
+		return g.prepareSavepoint(ctx, query)
 	}
 	if err := g.admit(ctx, query); err != nil {
 		return nil, err
 	}
 	return g.tx.PrepareContext(ctx, query)
+}
+
+// prepareSavepoint returns a statement whose every run the guard sees.
+func (g *guarded) prepareSavepoint(ctx context.Context, query string) (*sql.Stmt, error) {
+	// GORM keeps a statement for its own transactions, which take only those of the pool. It calls StmtContext for each run.
+	if bytes.Contains(debug.Stack(), []byte("gorm.io/gorm.(*PreparedStmtTX)")) {
+		return g.tx.PrepareContext(ctx, query)
+	}
+	return g.unwrap().PrepareContext(ctx, query)
 }
 
 func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
