@@ -58,8 +58,7 @@ type consumer struct {
 	handle  func(context.Context, *Delivery) error
 	id      uint64
 	log     *slog.Logger
-	// connections limits the running handlers of a store. It is nil if there is no limit.
-	connections *connections
+	gate    *gate // nil without a store
 
 	// stopping ends when the shutdown begins, handling when running handlers must give up, and reporting when the last
 	// outcomes have been sent.
@@ -112,7 +111,7 @@ func (c *Client) join(ctx context.Context, topic string, options HandlerOptions)
 	}
 }
 
-func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, connections *connections, handle func(context.Context, *Delivery) error) error {
+func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, gate *gate, handle func(context.Context, *Delivery) error) error {
 	err := c.join(ctx, topic, options)
 	if ctx.Err() != nil {
 		return nil
@@ -127,7 +126,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 	defer context.AfterFunc(c.alive, stopHandling)()
 	reporting, stopReporting := context.WithCancel(c.alive)
 	k := &consumer{
-		client: c, topic: topic, options: options, handle: handle, connections: connections, id: rand.Uint64() | 1,
+		client: c, topic: topic, options: options, handle: handle, gate: gate, id: rand.Uint64() | 1,
 		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
 		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
 		streams: map[*subscription]struct{}{},
@@ -256,14 +255,12 @@ func (k *consumer) takeTurn(isSuspect bool) func() {
 
 // attempt calls the handler once, unless the message must be given back.
 func (k *consumer) attempt(w *work) error {
-	if k.connections == nil {
-		return k.call(k.handling, w)
+	if k.gate != nil {
+		if !k.gate.enter(k.stopping) {
+			return errGiveBack
+		}
+		defer k.gate.leave()
 	}
-	return k.connections.run(k.stopping, k.handling, func(ctx context.Context) error { return k.call(ctx, w) })
-}
-
-// call is the part of an attempt that may use a connection.
-func (k *consumer) call(ctx context.Context, w *work) error {
 	if err := k.confirmLease(w); err != nil {
 		return err
 	}
@@ -272,7 +269,7 @@ func (k *consumer) call(ctx context.Context, w *work) error {
 		err = Reject(err)
 	} else {
 		err = recovered(func() error {
-			ctx, cancel := context.WithCancel(ctx)
+			ctx, cancel := context.WithCancel(k.handling)
 			defer cancel()
 			defer time.AfterFunc(k.options.Lease, func() {
 				k.logRarely(slog.LevelWarn, "tallymq: a handler may be stuck", fmt.Errorf("it has run for over %v on message "+

@@ -91,9 +91,8 @@ type HandlerOptions struct {
 	// name of the Go function, or of the function that contains it if it is anonymous.
 	Name string
 	// Workers is the most messages that are handled at a time: 1 (the default) to 1,024. On a topic that is ordered by
-	// key, the messages of a key are still handled one after the other. The handlers of a store together leave one
-	// connection of its pool free, if the pool has several. While they make no progress, one more runs, and the pool
-	// may then exceed its limit by one connection.
+	// key, the messages of a key are still handled one after the other. Each running handler of a store holds a
+	// connection of its pool; see Config.ReserveConnection.
 	Workers int
 	// Lease is how long the messages of a dead process wait for another: 1 s to 12 hours, and 30 s by default. A live
 	// process renews its leases for as long as its handlers run.

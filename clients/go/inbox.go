@@ -59,16 +59,8 @@ type inbox[Tx any] struct {
 // handle applies a message unless the inbox has it. After a deadlock or a serialization failure it tries again.
 func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
 	ctx = context.WithValue(ctx, inHandler{}, in.store.db)
-	driver := in.store.driver
-	if ctx.Value(onOverflow{}) != nil {
-		in.store.client.logRarely(slog.LevelWarn, "", "tallymq: the running handlers are slow, so one more runs and the "+
-			"pool may exceed its limit by one; give the pool more connections than there are workers")
-		var end func()
-		driver, end = driver.Overflow()
-		defer end()
-	}
 	for retries := 0; ; retries++ {
-		err := in.try(ctx, driver, m, in.options.Isolation)
+		err := in.try(ctx, m, in.options.Isolation)
 		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
 			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
 			in.fenceIfFailed(ctx, m, err)
@@ -104,13 +96,16 @@ func isVerdict(err error) bool {
 }
 
 // try runs one transaction. It returns an *outage for a failure that is not the message's fault.
-func (in *inbox[Tx]) try(ctx context.Context, driver tables.Driver[Tx], m *Delivery, isolation sql.IsolationLevel) error {
+func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.IsolationLevel) error {
 	began := time.Now()
-	t, err := in.store.begin(ctx, driver, sql.TxOptions{Isolation: isolation})
+	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation})
 	if err != nil {
 		return &outage{cause: err}
 	}
 	defer t.rollBack(ctx)
+	deadlocks := in.store.deadlocks
+	holder := deadlocks.add(t.inner)
+	defer deadlocks.remove(holder)
 	out := &Out{ctx: ctx, client: in.store.client, cause: m}
 	rows := in.rowsOf(m)
 	isNew, err := t.conn.Claim(ctx, in.place, rows)
@@ -132,8 +127,10 @@ func (in *inbox[Tx]) try(ctx context.Context, driver tables.Driver[Tx], m *Deliv
 		return err
 	}
 	err = in.watchdog.call(ctx, func(ctx context.Context) error {
+		deadlocks.noteCall(holder)
 		return t.call(out, func(tx Tx, out *Out) error { return in.handler(ctx, tx, own, out) })
 	})
+	deadlocks.noteReturn(holder, err)
 	if err == nil {
 		switch err = t.commit(ctx, out); {
 		case err == nil:
@@ -144,11 +141,12 @@ func (in *inbox[Tx]) try(ctx context.Context, driver tables.Driver[Tx], m *Deliv
 			return &outage{cause: err, lostConnection: true}
 		}
 	}
+	deadlocks.remove(holder)
 	err = in.fail(ctx, t, m, err)
 	// SET TRANSACTION cannot change the level after the inbox's statements, but may repeat the level of BEGIN.
 	wanted, isRefused := t.guard.RefusedIsolation(err)
 	if isRefused && isolation == in.options.Isolation && wanted != isolation && !errors.Is(err, errPartlyApplied) {
-		return in.try(ctx, driver, m, wanted)
+		return in.try(ctx, m, wanted)
 	}
 	return err
 }

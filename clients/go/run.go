@@ -49,9 +49,6 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 // database may yet be created, so Run logs that error and waits.
 func (s *Store[Tx]) Run(ctx context.Context) error {
 	s.mu.Lock()
-	if size := s.driver.PoolSize(); size > 0 && !s.hasStarted {
-		s.connections = newConnections(size, s.db.dialect)
-	}
 	s.hasStarted = true
 	s.mu.Unlock()
 	err := s.client.runConsumers(ctx, func(ctx context.Context) error {
@@ -68,9 +65,15 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 	if err := s.awaitDatabase(ctx); err != nil || ctx.Err() != nil {
 		return err
 	}
+	if len(s.handlers) > 0 {
+		s.warnOfSmallPool()
+		detecting, stop := context.WithCancel(s.client.alive) // Running handlers outlast ctx.
+		defer stop()
+		go s.deadlocks.run(detecting)
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	for _, in := range s.handlers {
-		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.connections, in.handle) })
+		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.gate, in.handle) })
 		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
 		if in.options.KeepInbox > 0 {
 			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options.KeepInbox); return nil })
@@ -78,6 +81,21 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 	}
 	<-ctx.Done()
 	return group.Wait()
+}
+
+// warnOfSmallPool warns in advance, because the detector cannot see a wait in a goroutine that no handler has started.
+func (s *Store[Tx]) warnOfSmallPool() {
+	if s.client.config.ReserveConnection || s.db.dialect == tables.SQLite { // SQLite runs one handler at a time.
+		return
+	}
+	workers := 0
+	for _, in := range s.handlers {
+		workers += in.options.Workers
+	}
+	if size := s.driver.PoolSize(); size > 1 && workers >= size {
+		s.client.log.Warn("tallymq: handlers can take all connections of the pool, so a read through the pool can stall "+
+			"them"+poolAdvice, "workers", workers, "connections", size)
+	}
 }
 
 // awaitDatabase waits until the tables can be read or ctx ends. It returns no error for an outage.

@@ -17,14 +17,15 @@ import (
 // From its first Transact or Run until the client is closed, a store answers the cluster's checks and cleans up its
 // tables, on connections of the same pool.
 type Store[Tx any] struct {
-	client *Client
-	driver tables.Driver[Tx]
-	db     *database
+	client    *Client
+	driver    tables.Driver[Tx]
+	db        *database
+	gate      *gate
+	deadlocks *deadlockDetector
 
-	mu          sync.Mutex
-	handlers    []*inbox[Tx]
-	hasStarted  bool
-	connections *connections // nil if the pool has no limit
+	mu         sync.Mutex
+	handlers   []*inbox[Tx]
+	hasStarted bool
 }
 
 // NewStore is for the packages tallypgx and tallysql. Applications call their New instead.
@@ -40,7 +41,10 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 		return nil, errors.New("tallymq: the client has a store already; another database needs a client of its own, " +
 			"with another Config.Service")
 	}
-	return &Store[Tx]{client: client, driver: driver, db: db}, nil
+	gate := &gate{poolSize: driver.PoolSize}
+	gate.isReserving.Store(client.config.ReserveConnection)
+	deadlocks := &deadlockDetector{client: client, gate: gate, waitFrame: driver.WaitFrame(), holders: map[*holder]struct{}{}}
+	return &Store[Tx]{client: client, driver: driver, db: db, gate: gate, deadlocks: deadlocks}, nil
 }
 
 // Migrate creates the client's tables, if any are missing. It needs no cluster, and any number of processes may call
@@ -85,7 +89,7 @@ func (s *Store[Tx]) TransactWith(ctx context.Context, options sql.TxOptions, wor
 		return err
 	}
 	defer s.client.transactions.Done()
-	t, err := s.begin(ctx, s.driver, options)
+	t, err := s.begin(ctx, options)
 	if err != nil {
 		return err
 	}
@@ -143,14 +147,14 @@ type transaction[Tx any] struct {
 	half *Half
 }
 
-func (s *Store[Tx]) begin(ctx context.Context, driver tables.Driver[Tx], options sql.TxOptions) (*transaction[Tx], error) {
+func (s *Store[Tx]) begin(ctx context.Context, options sql.TxOptions) (*transaction[Tx], error) {
 	// The limit turns a pool that is exhausted for good, as by nested transactions, into an error.
 	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
 	defer cancel()
 	err := s.db.open(ctx)
 	t := &transaction[Tx]{db: s.db, guard: tables.Guard{Dialect: s.db.dialect}}
 	if err == nil {
-		t.inner, t.tx, err = driver.Begin(ctx, options, &t.guard)
+		t.inner, t.tx, err = s.driver.Begin(ctx, options, &t.guard)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("tallymq: no transaction could be begun: %w", err)

@@ -41,8 +41,9 @@ func run(ctx context.Context, args []string) error {
 	}
 	defer pool.Close()
 	client, err := tallymq.NewClient(tallymq.Config{
-		Nodes:   []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
-		Service: "bank",
+		Nodes:             []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
+		Service:           "bank",
+		ReserveConnection: true,
 	})
 	if err != nil {
 		return err

@@ -91,7 +91,7 @@ func TestHandlersOfAllGroupsLeaveOneConnection(t *testing.T) {
 	forDrivers(t, []string{"sqlite", "pq"}, func(d *database) {
 		db := d.open(d.driver, d.source)
 		db.SetMaxOpenConns(2)
-		client, s := d.sqlStore(db, tallymq.Config{})
+		client, s := d.sqlStore(db, tallymq.Config{ReserveConnection: true})
 		for key := range 4 {
 			d.publish(client, fmt.Sprint(key), "")
 		}
@@ -104,6 +104,7 @@ func TestHandlersOfAllGroupsLeaveOneConnection(t *testing.T) {
 		}
 		d.start(s.Run)
 		must(d.T, errors.Join(reads.waitFor(d.T, 8)...))
+		equal(d.T, d.countLogs("all connections"), 0)
 	})
 }
 

@@ -341,16 +341,18 @@ type store struct {
 	run          func(context.Context) error
 	transactWith func(context.Context, sql.TxOptions, func(execer, *tallymq.Out) error) error
 	handle       func(tallymq.HandlerOptions, tallymq.Handler[execer])
+	// ping needs a connection of the pool.
+	ping func(context.Context) error
 }
 
 func (s *store) transact(ctx context.Context, work func(execer, *tallymq.Out) error) error {
 	return s.transactWith(ctx, sql.TxOptions{}, work)
 }
 
-func adapt[Tx any](w *world, client *tallymq.Client, s *tallymq.Store[Tx], exec func(Tx, string) error) *store {
+func adapt[Tx any](w *world, client *tallymq.Client, s *tallymq.Store[Tx], ping func(context.Context) error, exec func(Tx, string) error) *store {
 	bind := func(tx Tx) execer { return func(statement string) error { return exec(tx, statement) } }
 	return &store{
-		client: client, migrate: s.Migrate, run: s.Run,
+		client: client, migrate: s.Migrate, run: s.Run, ping: ping,
 		transactWith: func(ctx context.Context, options sql.TxOptions, work func(execer, *tallymq.Out) error) error {
 			return s.TransactWith(ctx, options, func(tx Tx, out *tallymq.Out) error { return work(bind(tx), out) })
 		},
@@ -451,15 +453,20 @@ func insert(name string) string { return "INSERT INTO effect VALUES ('" + name +
 // store returns a migrated store with a client of its own, on a pool of so many connections.
 func (d *database) store(connections int, config tallymq.Config) *store {
 	if d.driver == "pgx" {
-		client, s := d.pgxStore(d.pool(connections), config)
-		return adapt(d.world, client, s, func(tx pgx.Tx, statement string) error {
+		pool := d.pool(connections)
+		client, s := d.pgxStore(pool, config)
+		return adapt(d.world, client, s, pool.Ping, func(tx pgx.Tx, statement string) error {
 			return errorOf(tx.Exec(context.Background(), statement))
 		})
 	}
 	db := d.open(d.driver, d.source)
 	db.SetMaxOpenConns(connections)
+	return d.storeOn(db, config)
+}
+
+func (d *database) storeOn(db *sql.DB, config tallymq.Config) *store {
 	client, s := d.sqlStore(db, config)
-	return adapt(d.world, client, s, func(tx tallysql.Tx, statement string) error {
+	return adapt(d.world, client, s, db.PingContext, func(tx tallysql.Tx, statement string) error {
 		return errorOf(tx.ExecContext(context.Background(), statement))
 	})
 }

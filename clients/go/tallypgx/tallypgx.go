@@ -32,17 +32,14 @@ func New(client *tallymq.Client, pool *pgxpool.Pool) (*Store, error) {
 }
 
 type driver struct {
-	pool       *pgxpool.Pool
-	isOverflow bool
+	pool *pgxpool.Pool
 }
 
 func (driver) Dialect() tables.Dialect { return tables.PostgreSQL }
 
 func (d driver) PoolSize() int { return int(d.pool.Stat().MaxConns()) }
 
-func (d driver) Overflow() (tables.Driver[pgx.Tx], func()) {
-	return driver{pool: d.pool, isOverflow: true}, func() {}
-}
+func (d driver) WaitFrame() string { return fmt.Sprintf("pgxpool.(*Pool).Acquire(%p", d.pool) }
 
 func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	const begin = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE; SET LOCAL lock_timeout = '1s'"
@@ -67,10 +64,7 @@ func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.
 		conn.Release()
 		return nil, nil, err
 	}
-	inner := &shared{transaction: transaction{tx}, pooled: conn}
-	if d.isOverflow {
-		inner.leavePool()
-	}
+	inner := &shared{transaction: transaction{tx}, pool: d.pool, pooled: conn}
 	return inner, &guarded{Tx: tx, guard: guard, hasEnded: &inner.hasEnded}, nil
 }
 
@@ -120,12 +114,29 @@ func (t transaction) Rollback(ctx context.Context) error {
 // shared is the library's side of a transaction of the application.
 type shared struct {
 	transaction
+	pool     *pgxpool.Pool
 	pooled   *pgxpool.Conn // nil once the connection has left the pool
 	hasEnded atomic.Bool
 }
 
-// leavePool lets the pool open another connection in place of this one.
-func (s *shared) leavePool() {
+func (s *shared) LeavePool(ctx context.Context) error {
+	// A second pool connects with the application's hooks, which may supply the password.
+	config := s.pool.Config()
+	config.MinConns = 0
+	config.MinIdleConns = 0
+	probe, err := pgxpool.NewWithConfig(ctx, config)
+	if err != nil {
+		return err
+	}
+	err = probe.Ping(ctx)
+	probe.Close()
+	if err == nil {
+		s.hijack()
+	}
+	return err
+}
+
+func (s *shared) hijack() {
 	if s.pooled != nil {
 		s.pooled.Hijack()
 		s.pooled = nil
@@ -137,7 +148,7 @@ func (s *shared) Reclaim() {}
 
 // Revoke takes the connection out of the pool and cuts it, since a pgx.Tx is not safe for concurrent use.
 func (s *shared) Revoke() {
-	s.leavePool()
+	s.hijack()
 	s.hasEnded.Store(true)
 	conn := s.tx.Conn().PgConn()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	sqldriver "database/sql/driver"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -38,10 +39,7 @@ func (d *driver) Dialect() tables.Dialect { return d.dialect }
 
 func (d *driver) PoolSize() int { return d.db.Stats().MaxOpenConnections }
 
-func (d *driver) Overflow() (tables.Driver[Tx], func()) {
-	d.resize(1)
-	return d, func() { d.resize(-1) }
-}
+func (d *driver) WaitFrame() string { return fmt.Sprintf("database/sql.(*DB).conn(%p", d.db) }
 
 // resizing serializes the changes to a pool's limit, because several stores may share the pool.
 var resizing sync.Mutex
@@ -99,7 +97,7 @@ func (d *driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables
 	}
 	tx := &guarded{tx: t.tx, guard: guard}
 	tx.unwrap = sync.OnceValue(func() *sql.Tx { return forwarder{tx}.open(t.lifetime) })
-	return shared{t, tx}, tx, nil
+	return shared{t, tx, d}, tx, nil
 }
 
 func (d *driver) Adopt(tx Tx) (tables.Querier, error) {
@@ -176,6 +174,8 @@ type transaction struct {
 	writer   chan struct{}
 	isSQLite bool
 	ended    atomic.Bool
+	// restoreLimit is set if the pool's limit has been raised for this transaction.
+	restoreLimit func()
 }
 
 func (t *transaction) Commit(ctx context.Context) error { return t.end(ctx, t.tx.Commit) }
@@ -215,6 +215,9 @@ func (t *transaction) end(ctx context.Context, finish func() error) error {
 
 // release returns the connection to the pool, or closes it if its state is unknown.
 func (t *transaction) release(isClean bool) {
+	if t.restoreLimit != nil {
+		t.restoreLimit()
+	}
 	if !isClean {
 		_ = t.conn.Raw(func(any) error { return sqldriver.ErrBadConn })
 	}
@@ -231,6 +234,7 @@ func (t *transaction) release(isClean bool) {
 type shared struct {
 	*transaction
 	application *guarded
+	driver      *driver
 }
 
 func (s shared) Reclaim() {
@@ -242,6 +246,17 @@ func (s shared) Reclaim() {
 
 // Revoke has nothing to do, because a *sql.Tx is safe for concurrent use.
 func (s shared) Revoke() {}
+
+func (s shared) LeavePool(ctx context.Context) error {
+	s.driver.resize(1)
+	// A higher limit wakes no waiter, but a connection that returns to the pool does.
+	if err := s.driver.db.PingContext(ctx); err != nil {
+		s.driver.resize(-1)
+		return err
+	}
+	s.restoreLimit = func() { s.driver.resize(-1) }
+	return nil
+}
 
 type querier struct {
 	tx Tx

@@ -85,9 +85,10 @@ func main() {
 
 func runService(settings command) {
 	client := must(tallymq.NewClient(tallymq.Config{
-		Nodes:      []string{settings.Node},
-		Service:    settings.Service,
-		CheckAfter: time.Duration(settings.CheckAfterMs) * time.Millisecond,
+		Nodes:             []string{settings.Node},
+		Service:           settings.Service,
+		ReserveConnection: true,
+		CheckAfter:        time.Duration(settings.CheckAfterMs) * time.Millisecond,
 	}))
 	at := settings.Database
 	url := fmt.Sprintf("postgresql://%s@%s:%d/%s?sslmode=disable", at.User, at.Host, at.Port, at.Name)

@@ -49,6 +49,9 @@ type SharedTransaction interface {
 	Reclaim()
 	// Revoke makes Rollback safe although the function is still running.
 	Revoke()
+	// LeavePool lets the pool open another connection in place of the transaction's, while the function is running. It
+	// changes nothing if the database refuses that connection, since the pool's waiters would get the error.
+	LeavePool(ctx context.Context) error
 }
 
 // Driver adapts a pool whose transactions have the type Tx.
@@ -56,9 +59,8 @@ type Driver[Tx any] interface {
 	Dialect() Dialect
 	// PoolSize returns the most connections that the pool opens, or 0 if it has no limit.
 	PoolSize() int
-	// Overflow returns a driver for one transaction at a time, whose connection does not count against PoolSize. It is
-	// valid until end is called.
-	Overflow() (driver Driver[Tx], end func())
+	// WaitFrame returns the text that a goroutine's stack trace has while it waits for a connection of this pool.
+	WaitFrame() string
 	// BeginOwn begins one of the client's own transactions: writable, at READ COMMITTED, and with a lock timeout of
 	// one second. It fails on a replica.
 	BeginOwn(ctx context.Context) (Transaction, error)
