@@ -42,8 +42,8 @@ type Config struct {
 	// Compression compresses bodies of 1 KiB to 16 MiB, if that makes them smaller. Consumers read any compression.
 	Compression Compression
 	// ReserveConnection makes the handlers of a store leave one connection of its pool free, if the pool has several.
-	// Set it if handlers use the pool beside their transaction. By default they do so only after a deadlock on the pool,
-	// which the store ends with one connection beyond the pool's limit.
+	// Set it if handlers use the pool beside their transaction. By default they leave one free only after they
+	// were stuck waiting for the pool. The store then frees them with one connection beyond the pool's limit.
 	ReserveConnection bool
 
 	// Check answers checks of the half messages from Prepare. A store needs none.

@@ -273,7 +273,8 @@ func (k *consumer) attempt(w *work) error {
 			defer cancel()
 			defer time.AfterFunc(k.options.Lease, func() {
 				k.logRarely(slog.LevelWarn, "tallymq: a handler may be stuck", fmt.Errorf("it has run for over %v on message "+
-					"%v; raise Lease if this is normal, or set HandlerOptions.Timeout", k.options.Lease, m.ID))
+					"%v; raise Lease if this is normal, or else look for an exhausted pool and set HandlerOptions.Timeout",
+					k.options.Lease, m.ID))
 			}).Stop()
 			if extract := k.client.config.ExtractTrace; extract != nil {
 				ctx = extract(ctx, m.Headers)

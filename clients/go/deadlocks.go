@@ -2,7 +2,9 @@ package tallymq
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"runtime"
 	"sync"
 	"time"
 
@@ -14,8 +16,12 @@ const (
 	stallAfter = 250 * time.Millisecond
 	// inspectionPauseFactor keeps the inspections below 1% of the time.
 	inspectionPauseFactor = 100
+	// An inspection pauses the process, so there is none above these numbers of goroutines.
+	goroutinesMax          = 1_000
+	goroutinesMaxIfOverdue = 10_000
 
-	poolAdvice = "; read through tx, set Config.ReserveConnection, or give the pool more connections than there are workers"
+	poolAdvice    = "; read through tx, or give the pool more connections than its workers and other users hold"
+	reserveAdvice = "; set Config.ReserveConnection, or give the pool more connections than there are workers"
 )
 
 // deadlockDetector frees handlers that hold all connections of a pool and wait for another one. It lets the pool open
@@ -24,9 +30,9 @@ const (
 // Handlers that are only slow, or wait for each other, must keep the whole pool and its limit. Neither pgxpool nor
 // database/sql says who waits for a connection, so the detector reads the stacks of the goroutines.
 type deadlockDetector struct {
-	client    *Client
-	gate      *gate
-	waitFrame string
+	client *Client
+	gate   *gate
+	pool   tables.Pool
 
 	mu        sync.Mutex
 	holders   map[*holder]struct{}
@@ -39,7 +45,7 @@ type holder struct {
 	tx          tables.SharedTransaction
 	goroutine   goroutineID // empty until the handler is called
 	hasReturned bool
-	hasWaited   bool
+	hasWaited   bool // at the latest inspection
 	hasLeftPool bool
 }
 
@@ -67,14 +73,21 @@ func (d *deadlockDetector) noteCall(h *holder) {
 	h.goroutine = id
 }
 
-// noteReturn ends the detector's use of the transaction.
-func (d *deadlockDetector) noteReturn(h *holder, failure error) {
+// noteReturn ends the detector's use of the transaction, and returns the outcome of the call.
+func (d *deadlockDetector) noteReturn(h *holder, failure error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	h.hasReturned = true
-	if h.hasWaited && failure != nil {
-		d.gate.isReserving.Store(true) // A timeout may have ended a deadlock, and the next attempt would repeat it.
+	switch {
+	case h.hasWaited && tables.IsTooManyConnections(failure):
+		return &outage{cause: failure} // LeavePool has caused it.
+	case !errors.Is(failure, context.DeadlineExceeded):
+	case h.hasWaited:
+		d.reserve() // The next attempt would wait again.
+	case len(d.holders) > 1 && len(d.holders) == d.pool.PoolSize():
+		d.warn("a handler timed out while handlers held all connections, perhaps in a read through the pool" + reserveAdvice)
 	}
+	return failure
 }
 
 func (d *deadlockDetector) run(ctx context.Context) {
@@ -86,26 +99,33 @@ func (d *deadlockDetector) run(ctx context.Context) {
 func (d *deadlockDetector) check(ctx context.Context) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	config := &d.client.config
-	stall := time.Since(d.changedAt)
-	// By now Transact and the checks fail for want of a connection.
-	isOverdue := stall >= config.Timeout
 	hasQueue := d.gate.admit() // The application may have raised the pool's limit.
-	switch size := d.gate.poolSize(); {
-	case size == 0 || stall < stallAfter || d.isOverflowing():
-	case len(d.holders) < size:
-		if hasQueue && isOverdue { // The running handlers may wait for one that the reserve keeps out.
-			d.gate.isReserving.Store(config.ReserveConnection)
+	stall := time.Since(d.changedAt)
+	if len(d.holders) == 0 || stall < stallAfter {
+		return
+	}
+	// After this time, Transact and the checks fail for want of a connection.
+	isOverdue := stall >= d.client.config.Timeout
+	size := d.pool.PoolSize()
+	if size == 0 || d.pool.InUse() < size {
+		if hasQueue && isOverdue && !d.isOverflowing() { // The handlers may wait for one that the reserve keeps out.
+			d.gate.isReserving.Store(d.client.config.ReserveConnection)
 		}
-	case time.Now().After(d.inspectAt):
-		waiter, isCertain := d.inspect()
-		// With a pool of one, the program may rely on the state of its session, as with SQLite in memory.
-		if waiter != nil && size > 1 && (isCertain || isOverdue) {
-			d.resolve(ctx, waiter)
-		} else if waiter != nil {
-			d.client.logRarely(slog.LevelWarn, "", "tallymq: handlers hold all connections of the pool, and one waits for "+
-				"another connection"+poolAdvice, "connections", size)
-		}
+		return
+	}
+	if isOverdue {
+		d.warn("the pool is exhausted and no handler has finished for Config.Timeout, which may be a deadlock" + poolAdvice)
+	}
+	// A pool of one must not grow: the program may rely on the state of its session, as with SQLite in memory.
+	if size == 1 || len(d.holders) < size || d.isOverflowing() || !d.mayInspect(isOverdue) {
+		return
+	}
+	switch waiters := d.findWaiters(); {
+	case len(waiters) == 0:
+	case len(waiters) == len(d.holders) || isOverdue:
+		d.resolve(ctx, waiters[0])
+	default: // The other handlers may be blocked by a waiter's lock, or only slow.
+		d.warn("handlers hold all connections of the pool, and one waits for another connection" + reserveAdvice)
 	}
 }
 
@@ -118,34 +138,45 @@ func (d *deadlockDetector) isOverflowing() bool {
 	return false
 }
 
-// inspect returns a handler that waits for the pool, or nil. A deadlock is certain if all handlers wait. Otherwise the
-// others may be slow, or blocked by a lock of the waiter. Nor need a handler wait for a goroutine that it has started.
-func (d *deadlockDetector) inspect() (waiter *holder, isCertain bool) {
+func (d *deadlockDetector) mayInspect(isOverdue bool) bool {
+	count := runtime.NumGoroutine()
+	return time.Now().After(d.inspectAt) && (count <= goroutinesMax || isOverdue && count <= goroutinesMaxIfOverdue)
+}
+
+// findWaiters returns the handlers that wait for a connection of the pool.
+func (d *deadlockDetector) findWaiters() (waiters []*holder) {
 	began := time.Now()
-	waiting, ancestors := goroutinesIn(d.waitFrame)
+	blocked := goroutinesBlockedIn(d.pool.WaitFrame())
 	d.inspectAt = time.Now().Add(inspectionPauseFactor * time.Since(began))
-	isCertain = true
 	for h := range d.holders {
-		isCertain = isCertain && waiting[h.goroutine]
-		if !h.hasReturned && (waiting[h.goroutine] || ancestors[h.goroutine]) {
-			h.hasWaited = true
-			waiter = h
+		h.hasWaited = !h.hasReturned && blocked[h.goroutine]
+		if h.hasWaited {
+			waiters = append(waiters, h)
 		}
 	}
-	return waiter, isCertain
+	return waiters
 }
 
 func (d *deadlockDetector) resolve(ctx context.Context, waiter *holder) {
-	d.gate.isReserving.Store(true)
+	d.reserve()
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	if err := waiter.tx.LeavePool(ctx); err != nil {
-		d.inspectAt = time.Now().Add(outagePauseMax)
+		d.inspectAt = time.Now().Add(d.client.config.Timeout)
 		d.client.logRarely(slog.LevelError, "", "tallymq: handlers are stuck, because they hold all connections of the pool "+
-			"and the database grants no other"+poolAdvice, "error", err)
+			"and the database grants no other"+reserveAdvice, "error", err)
 		return
 	}
 	waiter.hasLeftPool = true
-	d.client.logRarely(slog.LevelWarn, "", "tallymq: handlers held all connections of the pool and waited for another, so "+
-		"the pool exceeds its limit by one for one transaction, and handlers now leave a connection free"+poolAdvice)
+	d.warn("to free the waiting handlers, the pool exceeds its limit by one until one transaction ends")
+}
+
+func (d *deadlockDetector) reserve() {
+	if !d.gate.isReserving.Swap(true) {
+		d.warn("handlers held all connections of the pool and waited for another, so they now leave one free" + reserveAdvice)
+	}
+}
+
+func (d *deadlockDetector) warn(problem string) {
+	d.client.logRarely(slog.LevelWarn, "", "tallymq: "+problem, "handlers", len(d.holders), "connections", d.pool.PoolSize())
 }

@@ -130,7 +130,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 		deadlocks.noteCall(holder)
 		return t.call(out, func(tx Tx, out *Out) error { return in.handler(ctx, tx, own, out) })
 	})
-	deadlocks.noteReturn(holder, err)
+	err = deadlocks.noteReturn(holder, err)
 	if err == nil {
 		switch err = t.commit(ctx, out); {
 		case err == nil:

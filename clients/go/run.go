@@ -83,7 +83,7 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 	return group.Wait()
 }
 
-// warnOfSmallPool warns in advance, because the detector cannot see a wait in a goroutine that no handler has started.
+// warnOfSmallPool warns in advance, because the detector does not see every deadlock.
 func (s *Store[Tx]) warnOfSmallPool() {
 	if s.client.config.ReserveConnection || s.db.dialect == tables.SQLite { // SQLite runs one handler at a time.
 		return
@@ -94,7 +94,7 @@ func (s *Store[Tx]) warnOfSmallPool() {
 	}
 	if size := s.driver.PoolSize(); size > 1 && workers >= size {
 		s.client.log.Warn("tallymq: handlers can take all connections of the pool, so a read through the pool can stall "+
-			"them"+poolAdvice, "workers", workers, "connections", size)
+			"them"+reserveAdvice, "workers", workers, "connections", size)
 	}
 }
 

@@ -22,29 +22,26 @@ func goroutineAfter(trace, label string) goroutineID {
 	return goroutineID(strings.TrimSuffix(rest, strings.TrimLeft(rest, "0123456789")))
 }
 
-// goroutinesIn returns the goroutines whose stack trace has a frame, and the goroutines that have started those,
-// directly or not. It pauses the whole process.
-func goroutinesIn(frame string) (inside, ancestors map[goroutineID]bool) {
-	inside = map[goroutineID]bool{}
-	parents := map[goroutineID]goroutineID{}
+// goroutinesBlockedIn returns the goroutines whose stack trace has a frame, and those that have started such a goroutine
+// and wait for a WaitGroup, as errgroup does. It pauses the whole process, for about 10 µs per goroutine.
+func goroutinesBlockedIn(frame string) map[goroutineID]bool {
+	traces := map[goroutineID]string{}
 	for trace := range strings.SplitSeq(dumpStacks(), "\n\n") {
-		id := goroutineAfter(trace, "goroutine ")
-		parents[id] = goroutineAfter(trace, " in goroutine ")
-		if strings.Contains(trace, frame) {
-			inside[id] = true
+		traces[goroutineAfter(trace, "goroutine ")] = trace
+	}
+	blocked := map[goroutineID]bool{}
+	for id, trace := range traces {
+		for isBlocked := strings.Contains(trace, frame); isBlocked && !blocked[id]; {
+			blocked[id] = true
+			id = goroutineAfter(traces[id], " in goroutine ")
+			isBlocked = strings.Contains(traces[id], "sync.(*WaitGroup).Wait(")
 		}
 	}
-	ancestors = map[goroutineID]bool{}
-	for id := range inside {
-		for id = parents[id]; id != "" && !ancestors[id]; id = parents[id] {
-			ancestors[id] = true
-		}
-	}
-	return inside, ancestors
+	return blocked
 }
 
 func dumpStacks() string {
-	for size := runtime.NumGoroutine() * 2048; ; size *= 4 {
+	for size := runtime.NumGoroutine() * 4096; ; size *= 4 {
 		buffer := make([]byte, min(size, stackBytesMax))
 		if length := runtime.Stack(buffer, true); length < len(buffer) || size >= stackBytesMax {
 			return string(buffer[:length])

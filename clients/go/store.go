@@ -43,7 +43,7 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 	}
 	gate := &gate{poolSize: driver.PoolSize}
 	gate.isReserving.Store(client.config.ReserveConnection)
-	deadlocks := &deadlockDetector{client: client, gate: gate, waitFrame: driver.WaitFrame(), holders: map[*holder]struct{}{}}
+	deadlocks := &deadlockDetector{client: client, gate: gate, pool: driver, holders: map[*holder]struct{}{}}
 	return &Store[Tx]{client: client, driver: driver, db: db, gate: gate, deadlocks: deadlocks}, nil
 }
 

@@ -39,6 +39,8 @@ func (driver) Dialect() tables.Dialect { return tables.PostgreSQL }
 
 func (d driver) PoolSize() int { return int(d.pool.Stat().MaxConns()) }
 
+func (d driver) InUse() int { return int(d.pool.Stat().AcquiredConns()) }
+
 func (d driver) WaitFrame() string { return fmt.Sprintf("pgxpool.(*Pool).Acquire(%p", d.pool) }
 
 func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
@@ -179,6 +181,9 @@ func (s *shared) release() {
 	if s.pooled != nil {
 		s.pooled.Release()
 		return
+	}
+	if hook := s.pool.Config().BeforeClose; hook != nil {
+		hook(s.tx.Conn())
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

@@ -39,6 +39,8 @@ func (d *driver) Dialect() tables.Dialect { return d.dialect }
 
 func (d *driver) PoolSize() int { return d.db.Stats().MaxOpenConnections }
 
+func (d *driver) InUse() int { return d.db.Stats().InUse }
+
 func (d *driver) WaitFrame() string { return fmt.Sprintf("database/sql.(*DB).conn(%p", d.db) }
 
 // resizing serializes the changes to a pool's limit, because several stores may share the pool.

@@ -57,6 +57,11 @@ func IsForbidden(err error) bool {
 	return hasCode(err, "42501", "1142", "1143")
 }
 
+// IsTooManyConnections reports whether the database has refused a connection because of a limit.
+func IsTooManyConnections(err error) bool {
+	return hasCode(err, "53300", "1040", "1203", "1226")
+}
+
 // IsForeignStatement reports whether a *sql.Tx has refused a statement that was prepared on another *sql.DB.
 func IsForeignStatement(err error) bool {
 	return hasText(err, "statement from different database used")

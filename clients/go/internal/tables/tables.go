@@ -50,17 +50,24 @@ type SharedTransaction interface {
 	// Revoke makes Rollback safe although the function is still running.
 	Revoke()
 	// LeavePool lets the pool open another connection in place of the transaction's, while the function is running. It
-	// changes nothing if the database refuses that connection, since the pool's waiters would get the error.
+	// fails if the database refuses that connection. database/sql may then give the same error to its waiters.
 	LeavePool(ctx context.Context) error
+}
+
+// Pool describes the application's pool of connections.
+type Pool interface {
+	// PoolSize returns the most connections that the pool opens, or 0 if it has no limit.
+	PoolSize() int
+	// InUse returns how many of them are taken.
+	InUse() int
+	// WaitFrame returns the text that a goroutine's stack trace has while it waits for a connection of this pool.
+	WaitFrame() string
 }
 
 // Driver adapts a pool whose transactions have the type Tx.
 type Driver[Tx any] interface {
+	Pool
 	Dialect() Dialect
-	// PoolSize returns the most connections that the pool opens, or 0 if it has no limit.
-	PoolSize() int
-	// WaitFrame returns the text that a goroutine's stack trace has while it waits for a connection of this pool.
-	WaitFrame() string
 	// BeginOwn begins one of the client's own transactions: writable, at READ COMMITTED, and with a lock timeout of
 	// one second. It fails on a replica.
 	BeginOwn(ctx context.Context) (Transaction, error)
