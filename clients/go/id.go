@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/hex"
+	"encoding/json"
 	"fmt"
 )
 
@@ -31,6 +32,18 @@ func (id *ID) UnmarshalText(text []byte) error {
 	}
 	*id = ID(raw)
 	return nil
+}
+
+// UnmarshalJSON reads those digits, or an array of the 16 bytes.
+func (id *ID) UnmarshalJSON(data []byte) error {
+	if !bytes.HasPrefix(data, []byte(`"`)) {
+		return json.Unmarshal(data, (*[16]byte)(id))
+	}
+	var text string
+	if err := json.Unmarshal(data, &text); err != nil {
+		return err
+	}
+	return id.UnmarshalText([]byte(text))
 }
 
 // Scan reads an id from SQL: its digits, its 16 bytes, or NULL as the zero id. To write one, pass id.String() or id[:].

@@ -143,6 +143,10 @@ func TestIDSurvivesJSONAndSQL(t *testing.T) {
 		encoded, err := json.Marshal(id)
 		must(d.T, err)
 		readsBack(func(targets ...any) error { return json.Unmarshal(encoded, targets[0]) })
+		encoded, err = json.Marshal([16]byte(id))
+		must(d.T, err)
+		readsBack(func(targets ...any) error { return json.Unmarshal(encoded, targets[0]) })
+		must(d.T, json.Unmarshal([]byte("null"), new(tallymq.ID)))
 		wantText(d.T, json.Unmarshal([]byte(`"ab"`), new(tallymq.ID)), "32 hexadecimal digits")
 		pool := d.pool(1)
 		for _, query := range []string{"SELECT $1::text", "SELECT $1::uuid", "SELECT $1::bytea"} {

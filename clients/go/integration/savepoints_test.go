@@ -116,6 +116,10 @@ func TestSavepointsInNamedStatements(t *testing.T) {
 		wantError(d.T, s.Transact(d.ctx, func(tx pgx.Tx, _ *tallymq.Out) error {
 			return errors.Join(exec(tx, insert("early")), exec(tx, "finish"))
 		}), tallymq.ErrTxControl)
+		must(d.T, s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
+			out.Publish(d.message("k", "unseen"))
+			return errors.Join(exec(tx, insert("unseen")), errorOf(tx.Conn().Exec(d.ctx, "a")), exec(tx, "undo a"))
+		}))
 		equal(d.T, d.delivered(client), d.effects())
 	})
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"tallymq.example/tallymq"
 	"tallymq.example/tallymq/tallysql"
 )
@@ -35,6 +37,54 @@ func TestQueryTimeoutUsesOneAttempt(t *testing.T) {
 		d.publish(client, "k", "")
 		d.deadLetters(1)
 		equal(d.T, attempts.all(), []int{1, 2, 3})
+	})
+}
+
+func TestHiddenTimeoutOfPgxUsesOneAttempt(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		client, s := d.pgxStore(d.pool(2), tallymq.Config{})
+		const slow = "SELECT pg_sleep(1)"
+		var attempts list[int]
+		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx pgx.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
+			attempts.add(m.Attempt)
+			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
+			defer cancel()
+			switch m.Attempt {
+			case 1:
+				tx.Exec(ctx, slow)
+			case 2:
+				tx.QueryRow(ctx, slow).Scan(nil)
+			default:
+				rows, _ := tx.Query(ctx, slow)
+				pgx.CollectRows(rows, pgx.RowToMap)
+			}
+			return errExpected
+		})
+		d.start(s.Run)
+		d.publish(client, "k", "")
+		d.deadLetters(1)
+		equal(d.T, attempts.all(), []int{1, 2, 3})
+	})
+}
+
+func TestOutageAfterDeadlineOfFinishedQueryUsesNoAttempt(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		client, s := d.sqlStore(d.open(d.driver, d.source), tallymq.Config{})
+		var attempts list[int]
+		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx tallysql.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
+			attempts.add(m.Attempt)
+			if len(attempts.all()) == 1 {
+				query, cancel := context.WithTimeout(ctx, 5*time.Second)
+				defer cancel()
+				tx.ExecContext(query, "DO 1")
+				<-query.Done()
+				d.proxy.cut()
+			}
+			return errorOf(tx.ExecContext(ctx, insert("a")))
+		})
+		d.start(s.Run)
+		d.publish(client, "k", "")
+		equal(d.T, attempts.waitFor(d.T, 2), []int{1, 1})
 	})
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"strings"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
@@ -32,10 +33,15 @@ func (g *guarded) textOf(sql string) string {
 	if !prepared.IsValid() || prepared.Type() != reflect.TypeFor[map[string]*pgconn.StatementDescription]() {
 		return sql
 	}
-	if statement := prepared.MapIndex(reflect.ValueOf(sql)); statement.IsValid() {
-		return statement.Elem().FieldByName("SQL").String()
+	statement := prepared.MapIndex(reflect.ValueOf(sql))
+	if !statement.IsValid() {
+		return sql
 	}
-	return sql
+	text := statement.Elem().FieldByName("SQL").String()
+	if len(g.guard.Bypasses()) > 0 && strings.HasPrefix(strings.ToUpper(text), "ROLLBACK") {
+		return sql // Its savepoint may have been set on Conn after the last message, so the warning must do.
+	}
+	return text
 }
 
 // Conn only leads to a warning, because watching the connection would break correct programs. pgx's protocol trace is
@@ -72,15 +78,16 @@ func (g *guarded) Rollback(ctx context.Context) error {
 }
 
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
-	if err := g.guard.Admit(ctx, g.textOf(sql)); err != nil {
+	if err := g.guard.Admit(g.textOf(sql)); err != nil {
 		return pgconn.CommandTag{}, err
 	}
-	return g.Tx.Exec(ctx, sql, args...)
+	tag, err := g.Tx.Exec(ctx, sql, args...)
+	return tag, g.guard.NoteResult(ctx, err)
 }
 
 func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
 	if !tables.PostgreSQL.HasSavepointStatement(sql) { // A savepoint statement counts only when it runs.
-		if err := g.guard.Admit(ctx, sql); err != nil {
+		if err := g.guard.Admit(sql); err != nil {
 			return nil, err
 		}
 	}
@@ -89,11 +96,12 @@ func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.Statem
 
 func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
 	rows, err := g.Tx.Query(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
-	return guardedRows{rows, g.guard}, err
+	return guardedRows{rows, g.guard, ctx}, g.guard.NoteResult(ctx, err)
 }
 
 func (g *guarded) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
-	return g.Tx.QueryRow(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
+	row := g.Tx.QueryRow(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
+	return scanFunc(func(targets ...any) error { return g.guard.NoteResult(ctx, row.Scan(targets...)) })
 }
 
 func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
@@ -103,11 +111,19 @@ func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResu
 	return g.Tx.SendBatch(ctx, batch)
 }
 
+// scanFunc is a pgx.Row.
+type scanFunc func(...any) error
+
+func (scan scanFunc) Scan(targets ...any) error { return scan(targets...) }
+
 // guardedRows is the application's side of a result.
 type guardedRows struct {
 	pgx.Rows
 	guard *tables.Guard
+	ctx   context.Context
 }
+
+func (r guardedRows) Err() error { return r.guard.NoteResult(r.ctx, r.Rows.Err()) }
 
 func (r guardedRows) Conn() *pgx.Conn {
 	r.guard.NoteBypass()

@@ -96,23 +96,24 @@ func (g *guarded) keepOpen() {
 	}
 }
 
-func (g *guarded) admit(ctx context.Context, query string) error {
+func (g *guarded) admit(query string) error {
 	g.keepOpen()
-	return g.guard.Admit(ctx, query)
+	return g.guard.Admit(query)
 }
 
 func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
-	if err := g.admit(ctx, query); err != nil {
+	if err := g.admit(query); err != nil {
 		return nil, err
 	}
-	return g.tx.ExecContext(ctx, query, args...)
+	result, err := g.tx.ExecContext(ctx, query, args...)
+	return result, g.guard.NoteResult(ctx, err)
 }
 
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
 	if g.guard.Dialect.HasSavepointStatement(query) {
 		return g.prepareSavepoint(ctx, query)
 	}
-	if err := g.admit(ctx, query); err != nil {
+	if err := g.admit(query); err != nil {
 		return nil, err
 	}
 	return g.tx.PrepareContext(ctx, query)
@@ -128,10 +129,11 @@ func (g *guarded) prepareSavepoint(ctx context.Context, query string) (*sql.Stmt
 }
 
 func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
-	if err := g.admit(ctx, query); err != nil {
+	if err := g.admit(query); err != nil {
 		return nil, err
 	}
-	return g.track(g.tx.QueryContext(ctx, query, args...))
+	rows, err := g.tx.QueryContext(ctx, query, args...)
+	return g.track(rows, g.guard.NoteResult(ctx, err))
 }
 
 // track returns the result of a query, and keeps it as the latest.
@@ -145,7 +147,7 @@ func (g *guarded) track(rows *sql.Rows, err error) (*sql.Rows, error) {
 func (g *guarded) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	g.keepOpen()
 	row := g.tx.QueryRowContext(g.guard.Context(ctx, query), query, args...)
-	if row.Err() == nil {
+	if g.guard.NoteResult(ctx, row.Err()) == nil {
 		g.noteRows(func() { _ = row.Scan() }) // Only Scan closes a Row.
 	}
 	return row

@@ -87,17 +87,19 @@ func (s forwardedStmt) NumInput() int { return -1 }
 func (s forwardedStmt) Close() error  { return s.stmt.Close() }
 
 func (s forwardedStmt) ExecContext(ctx context.Context, values []sqldriver.NamedValue) (sqldriver.Result, error) {
-	if err := s.to.admit(ctx, s.query); err != nil {
+	if err := s.to.admit(s.query); err != nil {
 		return nil, err
 	}
-	return s.stmt.ExecContext(ctx, arguments(values)...)
+	result, err := s.stmt.ExecContext(ctx, arguments(values)...)
+	return result, s.to.guard.NoteResult(ctx, err)
 }
 
 func (s forwardedStmt) QueryContext(ctx context.Context, values []sqldriver.NamedValue) (sqldriver.Rows, error) {
-	if err := s.to.admit(ctx, s.query); err != nil {
+	if err := s.to.admit(s.query); err != nil {
 		return nil, err
 	}
-	return forwardRows(s.to.track(s.stmt.QueryContext(ctx, arguments(values)...)))
+	rows, err := s.stmt.QueryContext(ctx, arguments(values)...)
+	return forwardRows(s.to.track(rows, s.to.guard.NoteResult(ctx, err)))
 }
 
 // forwardedRows passes on the values and the column types of the pool's driver.

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
 // ErrControl means that the application tried to end a transaction that the library owns.
@@ -60,8 +61,8 @@ type Guard struct {
 
 	mu      sync.Mutex
 	refusal error
-	// statement is the context of the latest statement, or of the first that has timed out.
-	statement context.Context
+	// hasTimedOut is set once a statement has failed after its deadline.
+	hasTimedOut bool
 	// isolation is the level that a statement has asked for.
 	isolation sql.IsolationLevel
 	// isReset is set after RESET ALL, which removes PostgreSQL's mark.
@@ -97,12 +98,9 @@ func (g *Guard) Refuse() error {
 }
 
 // Admit returns an error for SQL that would end the transaction.
-func (g *Guard) Admit(ctx context.Context, script string) error {
+func (g *Guard) Admit(script string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.hasTimedOut() {
-		g.statement = ctx
-	}
 	heads := g.Dialect.heads(script)
 	isFlat := !slices.ContainsFunc(heads, g.Dialect.suggestsBody)
 	for i, head := range heads {
@@ -148,8 +146,14 @@ func (g *Guard) noteSetting(words string) {
 	}
 }
 
-func (g *Guard) hasTimedOut() bool {
-	return g.statement != nil && g.statement.Err() == context.DeadlineExceeded
+// NoteResult records and returns the error of a statement that ran with ctx.
+func (g *Guard) NoteResult(ctx context.Context, err error) error {
+	if deadline, hasDeadline := ctx.Deadline(); err != nil && hasDeadline && !time.Now().Before(deadline) {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.hasTimedOut = true
+	}
+	return err
 }
 
 // ExplainsLoss reports whether a function that has failed has itself made the rollback fail. Above all, drivers close
@@ -162,7 +166,7 @@ func (g *Guard) ExplainsLoss(failure error) bool {
 			return true
 		}
 	}
-	return g.hasTimedOut() || hasCode(failure, "57014", "25P03", "25P04")
+	return g.hasTimedOut || hasCode(failure, "57014", "25P03", "25P04")
 }
 
 // RefusedIsolation returns the isolation level that a function has asked for, if it has failed for asking too late.
@@ -176,7 +180,7 @@ func (g *Guard) RefusedIsolation(failure error) (sql.IsolationLevel, bool) {
 // Context is like Admit, for calls whose result only the driver can build. For a refused statement it returns a
 // cancelled context, with which the driver sends nothing.
 func (g *Guard) Context(ctx context.Context, script string) context.Context {
-	if err := g.Admit(ctx, script); err != nil {
+	if err := g.Admit(script); err != nil {
 		cancelled, cancel := context.WithCancelCause(ctx)
 		cancel(err)
 		return cancelled

@@ -26,6 +26,8 @@ func TestGuardReadsEachDialect(t *testing.T) {
 		{MySQL, "DO 1; START TRANSACTION", ErrControl},
 		{MySQL, "DO 1; TRUNCATE a; DO 2", ErrControl},
 		{MySQL, "REPEAT DO 1; BEGIN END; UNTIL 1 END REPEAT", nil},
+		{MySQL, `SELECT 'C:\', 'full; check disk'`, nil},
+		{MySQL, `SELECT 'it\'s'; COMMIT; SELECT 'it\'s'`, ErrControl},
 		{MySQL, "SELECT 1--1; COMMIT", ErrControl},
 		{MySQL, "# note\nSET @@session.autocommit=1", ErrControl},
 		{MySQL, "BEGIN NOT ATOMIC IF 0 THEN DO 1; ROLLBACK; END IF; END", nil},
@@ -33,9 +35,9 @@ func TestGuardReadsEachDialect(t *testing.T) {
 		{SQLite, "SELECT 1 AS [; COMMIT ]", nil},
 	} {
 		guard := Guard{Dialect: test.dialect}
-		_ = guard.Admit(t.Context(), "SAVEPOINT older")
+		_ = guard.Admit("SAVEPOINT older")
 		guard.Savepoints.NoteMessage()
-		_ = guard.Admit(t.Context(), test.sql)
+		_ = guard.Admit(test.sql)
 		if err := guard.Err(); !errors.Is(err, test.want) {
 			t.Errorf("%s, %q: got %v, want %v", test.dialect, test.sql, err, test.want)
 		}

@@ -11,8 +11,9 @@ const headTokens = 8
 var dollarQuote = regexp.MustCompile(`^\$(?:[\pL_][\pL\d_]*)?\$`)
 
 // heads splits SQL at its semicolons, and returns the first tokens of each statement, without comments. A literal or a
-// quoted name is one token. It assumes the server's default meaning of a backslash.
-func (d Dialect) heads(sql string) (heads [][]string) {
+// quoted name is one token. It assumes the server's default meaning of a backslash, unless that leaves a literal open.
+func (d Dialect) heads(script string) (heads [][]string) {
+	sql := script
 	isScript := strings.Contains(sql, ";")
 	head := make([]string, 0, headTokens)
 	for sql != "" && (isScript || len(head) < headTokens) {
@@ -22,6 +23,9 @@ func (d Dialect) heads(sql string) (heads [][]string) {
 		}
 		token := sql[:d.tokenLength(sql)]
 		sql = sql[len(token):]
+		if sql == "" && d == MySQL && d.tokenLength(token+" ") > len(token) && strings.Contains(script, `\`) {
+			return d.heads(strings.ReplaceAll(script, `\`, "/")) // The session must have NO_BACKSLASH_ESCAPES.
+		}
 		if token == ";" && len(head) > 0 {
 			heads = append(heads, head)
 			head = nil
