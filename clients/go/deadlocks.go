@@ -14,8 +14,9 @@ import (
 const (
 	// stallAfter is how long the handlers must hold all connections, with no change, before they are inspected.
 	stallAfter = 250 * time.Millisecond
-	// inspectionPauseFactor keeps the inspections below 1% of the time.
+	// inspectionPauseFactor keeps the inspections to about 1% of the time.
 	inspectionPauseFactor = 100
+	inspectionPauseMax    = 30 * time.Second
 	// An inspection pauses the process, so there is none above these numbers of goroutines.
 	goroutinesMax          = 1_000
 	goroutinesMaxIfOverdue = 10_000
@@ -45,7 +46,7 @@ type holder struct {
 	tx          tables.SharedTransaction
 	goroutine   goroutineID // empty until the handler is called
 	hasReturned bool
-	hasWaited   bool // at the latest inspection
+	hasWaited   bool
 	hasLeftPool bool
 }
 
@@ -147,10 +148,10 @@ func (d *deadlockDetector) mayInspect(isOverdue bool) bool {
 func (d *deadlockDetector) findWaiters() (waiters []*holder) {
 	began := time.Now()
 	blocked := goroutinesBlockedIn(d.pool.WaitFrame())
-	d.inspectAt = time.Now().Add(inspectionPauseFactor * time.Since(began))
+	d.inspectAt = time.Now().Add(min(inspectionPauseFactor*time.Since(began), inspectionPauseMax))
 	for h := range d.holders {
-		h.hasWaited = !h.hasReturned && blocked[h.goroutine]
-		if h.hasWaited {
+		if !h.hasReturned && blocked[h.goroutine] {
+			h.hasWaited = true
 			waiters = append(waiters, h)
 		}
 	}

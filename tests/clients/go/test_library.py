@@ -41,10 +41,10 @@ def mariadb():
         yield f"127.0.0.1:{server.port}"
 
 
-def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb):
-    go_test(
-        "-test.skip=^TestAlone", cluster.addresses, TEST_POSTGRES=f"127.0.0.1:{postgres.port}", TEST_MARIADB=mariadb
-    )
+# The tests of pools get their own process, because a store inspects stacks only up to 1,000 goroutines.
+@pytest.mark.parametrize("selection", ["-test.skip=^TestAlone|^TestPool", "-test.run=^TestPool"], ids=["main", "pools"])
+def test_on_three_nodes_and_each_database(go_test, cluster, postgres, mariadb, selection):
+    go_test(selection, cluster.addresses, TEST_POSTGRES=f"127.0.0.1:{postgres.port}", TEST_MARIADB=mariadb)
 
 
 def test_a_read_only_server_answers_no_check(go_test, cluster, mariadb):
@@ -70,7 +70,7 @@ def test_on_nodes_of_release_0_3(go_test, postgres, mariadb, tmp_path):
         released.wait_leaders()
         # Nodes before 0.4.0 do not compare handlers.
         go_test(
-            "-test.skip=^TestAlone|^TestDifferentHandlers",
+            "-test.skip=^TestAlone|^TestPool|^TestDifferentHandlers",
             released.addresses,
             TEST_POSTGRES=f"127.0.0.1:{postgres.port}",
             TEST_MARIADB=mariadb,
