@@ -169,8 +169,9 @@ func (in *inbox[Tx]) fail(ctx context.Context, t *transaction[Tx], m *Delivery, 
 	})
 	switch {
 	case hasRow:
-		// The next attempt would find the inbox row, and acknowledge a message whose work is incomplete.
-		return Reject(fmt.Errorf("%w: %w", errPartlyApplied, failure))
+		// The next attempt would find the inbox row, and acknowledge a message whose work is incomplete. So the
+		// failure, which may be an outage, is not wrapped.
+		return Reject(fmt.Errorf("%w: %v", errPartlyApplied, failure))
 	case isLost && !isVerdict(failure) && !t.guard.ExplainsLoss(failure):
 		return &outage{cause: failure, lostConnection: true}
 	}

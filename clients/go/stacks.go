@@ -8,6 +8,8 @@ import (
 // stackBytesMax limits a dump of all stacks. Goroutines beyond it are not seen.
 const stackBytesMax = 64 << 20
 
+const errgroupFrame = "golang.org/x/sync/errgroup.(*Group)."
+
 // goroutineID is a goroutine's number, as stack traces print it.
 type goroutineID string
 
@@ -22,8 +24,8 @@ func goroutineAfter(trace, label string) goroutineID {
 	return goroutineID(strings.TrimSuffix(rest, strings.TrimLeft(rest, "0123456789")))
 }
 
-// goroutinesBlockedIn returns the goroutines whose stack trace has a frame, and those that have started such a goroutine
-// and wait for a WaitGroup, as errgroup does. It pauses the whole process, for about 10 µs per goroutine.
+// goroutinesBlockedIn returns the goroutines whose stack trace has a frame, and those that wait for such a goroutine
+// in an errgroup. It pauses the whole process, for about 10 µs per goroutine.
 func goroutinesBlockedIn(frame string) map[goroutineID]bool {
 	traces := map[goroutineID]string{}
 	for trace := range strings.SplitSeq(dumpStacks(), "\n\n") {
@@ -33,11 +35,16 @@ func goroutinesBlockedIn(frame string) map[goroutineID]bool {
 	for id, trace := range traces {
 		for isBlocked := strings.Contains(trace, frame); isBlocked && !blocked[id]; {
 			blocked[id] = true
+			isInGroup := strings.Contains(traces[id], "created by "+errgroupFrame)
 			id = goroutineAfter(traces[id], " in goroutine ")
-			isBlocked = strings.Contains(traces[id], "sync.(*WaitGroup).Wait(")
+			isBlocked = isInGroup && waitsForGroup(traces[id])
 		}
 	}
 	return blocked
+}
+
+func waitsForGroup(trace string) bool {
+	return strings.Contains(trace, errgroupFrame+"Wait(") || strings.Contains(trace, errgroupFrame+"Go(")
 }
 
 func dumpStacks() string {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -100,11 +101,11 @@ func (d *database) deadlock(s *store) (verify func() int32) {
 	meet := d.barrier(2)
 	return d.handleKeys(s, 1, "abcdefgh", func(_ execer, call int32) error {
 		meet()
-		if call == 1 {
-			return s.ping(d.ctx)
-		}
 		var group errgroup.Group
-		group.Go(func() error { return s.ping(d.ctx) })
+		group.SetLimit(1)
+		for range call { // The first handler blocks in Wait, and the second in Go.
+			group.Go(func() error { return s.ping(d.ctx) })
+		}
 		return group.Wait()
 	})
 }
@@ -157,6 +158,22 @@ func TestPoolDeadlockWaitsForDatabaseToGrantConnection(t *testing.T) {
 		}
 		d.exec("ALTER ROLE %s CONNECTION LIMIT -1", d.name)
 		verify()
+	})
+}
+
+func TestPoolRefusalDoesNotHideEarlyCommit(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		d.exec("CREATE PROCEDURE finish() COMMIT")
+		d.exec("CREATE USER %s@'127.0.0.1' WITH MAX_USER_CONNECTIONS 2", d.name)
+		d.exec("GRANT ALL ON %s.* TO %s@'127.0.0.1'", d.column("SELECT DATABASE()")[0], d.name)
+		d.source = strings.Replace(d.source, "root@", d.name+"@", 1)
+		s := d.store(2, tallymq.Config{Timeout: 5 * time.Second})
+		meet := d.barrier(2)
+		d.handleKeys(s, 1, "ab", func(exec execer, _ int32) error {
+			meet()
+			return errors.Join(exec("CALL finish()"), s.ping(d.ctx))
+		})()
+		equal(d.T, len(d.deadLetters(1)), 2)
 	})
 }
 
@@ -220,10 +237,14 @@ func TestPoolIsNamedAfterShortTimeout(t *testing.T) {
 func TestPoolIgnoresBackgroundReadsOfSlowHandlers(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		s := d.store(2, tallymq.Config{Timeout: 5 * time.Second})
+		meet := d.barrier(2)
 		finish := d.barrier(3)
 		verify := d.handleKeys(s, 1, "ab", func(execer, int32) error {
+			meet()
 			go s.ping(d.ctx)
-			finish()
+			var unrelated sync.WaitGroup
+			unrelated.Go(finish)
+			unrelated.Wait()
 			return nil
 		})
 		d.waitForLog(stallWarning)

@@ -79,7 +79,7 @@ func TestRequestIDStoresOneMessage(t *testing.T) {
 	must(t, client.DeclareTopic(w.ctx, topic, tallymq.TopicOptions{Queues: 2, Spread: true}))
 	publishAll := func() (ids []tallymq.ID) {
 		for i, key := range []string{"", "", "", "", "a", "b", "c", "d"} {
-			id, err := client.PublishOnce(w.ctx, fmt.Sprint(i), tallymq.Message{Topic: topic, Key: key, Body: []byte("body")})
+			id, err := client.PublishOnce(w.ctx, fmt.Sprint(w.name, i), tallymq.Message{Topic: topic, Key: key, Body: []byte("body")})
 			must(t, err)
 			ids = append(ids, id)
 		}
@@ -91,8 +91,8 @@ func TestRequestIDStoresOneMessage(t *testing.T) {
 	equal(t, publishAll(), first)
 	client = w.client(tallymq.Config{})
 	equal(t, publishAll(), first)
-	wantText(t, w.cli("message", "publish", topic, "body", "--request-id", "0"), first[0].String())
-	wantError(t, errorOf(client.PublishOnce(w.ctx, "0", tallymq.Message{Topic: topic})), &tallymq.Error{Name: "REQUEST_ID_REUSED"})
+	wantText(t, w.cli("message", "publish", topic, "body", "--request-id", w.name+"0"), first[0].String())
+	wantError(t, errorOf(client.PublishOnce(w.ctx, w.name+"0", tallymq.Message{Topic: topic})), &tallymq.Error{Name: "REQUEST_ID_REUSED"})
 	wantError(t, errorOf(client.PublishOnce(w.ctx, "", tallymq.Message{Topic: topic})), tallymq.ErrInvalidMessage)
 }
 

@@ -103,6 +103,7 @@ func TestSavepointsInNamedStatements(t *testing.T) {
 			batch.Queue(step)
 			return tx.SendBatch(d.ctx, &batch).Close()
 		})
+		try("conn", func(tx pgx.Tx, step string) error { return errors.Join(tx.Conn().Ping(d.ctx), exec(tx, step)) })
 		try("exec", exec)
 		try("prepare", func(tx pgx.Tx, step string) error {
 			must(d.T, errorOf(tx.Prepare(d.ctx, "never run", "ROLLBACK TO a")))

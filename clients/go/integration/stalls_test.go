@@ -18,8 +18,10 @@ func TestQueryTimeoutUsesOneAttempt(t *testing.T) {
 	forDrivers(t, []string{"postgresql", "pq", "pgdriver", "mysql"}, func(d *database) {
 		client, s := d.sqlStore(d.open(d.driver, d.source), tallymq.Config{})
 		slow := "SELECT pg_sleep(1)"
+		slowRows := "SELECT repeat('x', 99999), pg_sleep(n) FROM (VALUES (0), (0), (1)) AS t (n)"
 		if d.driver == "mysql" {
 			slow = "SELECT SLEEP(1)"
+			slowRows = slow
 		}
 		var attempts list[int]
 		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx tallysql.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
@@ -29,7 +31,12 @@ func TestQueryTimeoutUsesOneAttempt(t *testing.T) {
 			if m.Attempt == 1 {
 				return errors.Join(errExpected, errorOf(tallysql.Unwrap(tx).ExecContext(ctx, slow)))
 			}
-			tx.ExecContext(ctx, slow)
+			if m.Attempt == 2 {
+				tx.ExecContext(ctx, slow)
+			} else if rows, err := tx.QueryContext(ctx, slowRows); err == nil {
+				for rows.Next() {
+				}
+			}
 			<-ctx.Done()
 			return errExpected // It hides the cause.
 		})
@@ -43,9 +50,10 @@ func TestQueryTimeoutUsesOneAttempt(t *testing.T) {
 func TestHiddenTimeoutOfPgxUsesOneAttempt(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		client, s := d.pgxStore(d.pool(2), tallymq.Config{})
+		options := tallymq.HandlerOptions{Retry: tallymq.RetryPolicy{Attempts: 4}}
 		const slow = "SELECT pg_sleep(1)"
 		var attempts list[int]
-		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx pgx.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
+		s.Handle(d.name, options, func(ctx context.Context, tx pgx.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
 			attempts.add(m.Attempt)
 			ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
 			defer cancel()
@@ -54,6 +62,10 @@ func TestHiddenTimeoutOfPgxUsesOneAttempt(t *testing.T) {
 				tx.Exec(ctx, slow)
 			case 2:
 				tx.QueryRow(ctx, slow).Scan(nil)
+			case 3:
+				var batch pgx.Batch
+				batch.Queue(slow)
+				tx.SendBatch(ctx, &batch).Close()
 			default:
 				rows, _ := tx.Query(ctx, slow)
 				pgx.CollectRows(rows, pgx.RowToMap)
@@ -63,7 +75,7 @@ func TestHiddenTimeoutOfPgxUsesOneAttempt(t *testing.T) {
 		d.start(s.Run)
 		d.publish(client, "k", "")
 		d.deadLetters(1)
-		equal(d.T, attempts.all(), []int{1, 2, 3})
+		equal(d.T, attempts.all(), []int{1, 2, 3, 4})
 	})
 }
 

@@ -30,6 +30,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"tallymq.example/tallymq"
+	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 	"tallymq.example/tallymq/tallypgx"
 	"tallymq.example/tallymq/tallysql"
@@ -482,7 +483,7 @@ func (d *database) pgxStore(pool *pgxpool.Pool, config tallymq.Config) (*tallymq
 	client := d.client(config)
 	s, err := tallypgx.New(client, pool)
 	must(d.T, err)
-	must(d.T, s.Migrate(d.ctx))
+	d.migrate(s.Migrate)
 	return client, s
 }
 
@@ -490,8 +491,17 @@ func (d *database) sqlStore(db *sql.DB, config tallymq.Config) (*tallymq.Client,
 	client := d.client(config)
 	s, err := tallysql.New(client, db, sqlDrivers[d.driver].dialect)
 	must(d.T, err)
-	must(d.T, s.Migrate(d.ctx))
+	d.migrate(s.Migrate)
 	return client, s
+}
+
+// migrate tries again, because a test's short Config.Timeout may end while other tests hold the migration's lock.
+func (d *database) migrate(migrate func(context.Context) error) {
+	err := migrate(d.ctx)
+	for retries := 0; retries < 10 && (errors.Is(err, context.DeadlineExceeded) || tables.IsLocked(err)); retries++ {
+		err = migrate(d.ctx)
+	}
+	must(d.T, err)
 }
 
 // send commits an effect together with a message of the same name, for the key "k".

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"reflect"
-	"strings"
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
@@ -38,8 +37,8 @@ func (g *guarded) textOf(sql string) string {
 		return sql
 	}
 	text := statement.Elem().FieldByName("SQL").String()
-	if len(g.guard.Bypasses()) > 0 && strings.HasPrefix(strings.ToUpper(text), "ROLLBACK") {
-		return sql // Its savepoint may have been set on Conn after the last message, so the warning must do.
+	if g.guard.MayUndoUnseenSavepoint(text) {
+		return sql // The savepoint may be newer than all messages, so only the warning of Conn applies.
 	}
 	return text
 }
@@ -91,7 +90,8 @@ func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.Statem
 			return nil, err
 		}
 	}
-	return g.Tx.Prepare(ctx, name, sql)
+	statement, err := g.Tx.Prepare(ctx, name, sql)
+	return statement, g.guard.NoteResult(ctx, err)
 }
 
 func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
@@ -108,8 +108,17 @@ func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResu
 	for _, query := range batch.QueuedQueries {
 		ctx = g.guard.Context(ctx, g.textOf(query.SQL))
 	}
-	return g.Tx.SendBatch(ctx, batch)
+	return guardedBatch{g.Tx.SendBatch(ctx, batch), g.guard, ctx}
 }
+
+// guardedBatch is the application's side of a batch's results.
+type guardedBatch struct {
+	pgx.BatchResults
+	guard *tables.Guard
+	ctx   context.Context
+}
+
+func (b guardedBatch) Close() error { return b.guard.NoteResult(b.ctx, b.BatchResults.Close()) }
 
 // scanFunc is a pgx.Row.
 type scanFunc func(...any) error

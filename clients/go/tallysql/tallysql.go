@@ -116,7 +116,8 @@ func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, 
 	if err := g.admit(query); err != nil {
 		return nil, err
 	}
-	return g.tx.PrepareContext(ctx, query)
+	stmt, err := g.tx.PrepareContext(ctx, query)
+	return stmt, g.guard.NoteResult(ctx, err)
 }
 
 // prepareSavepoint returns a statement whose every run the guard sees.
@@ -133,15 +134,18 @@ func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (
 		return nil, err
 	}
 	rows, err := g.tx.QueryContext(ctx, query, args...)
-	return g.track(rows, g.guard.NoteResult(ctx, err))
+	return g.track(ctx, rows, err)
 }
 
 // track returns the result of a query, and keeps it as the latest.
-func (g *guarded) track(rows *sql.Rows, err error) (*sql.Rows, error) {
+func (g *guarded) track(ctx context.Context, rows *sql.Rows, err error) (*sql.Rows, error) {
 	if err == nil {
-		g.noteRows(func() { _ = rows.Close() })
+		g.noteRows(func() {
+			_ = rows.Close()
+			_ = g.guard.NoteResult(ctx, rows.Err())
+		})
 	}
-	return rows, err
+	return rows, g.guard.NoteResult(ctx, err)
 }
 
 func (g *guarded) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {

@@ -99,7 +99,7 @@ func (s forwardedStmt) QueryContext(ctx context.Context, values []sqldriver.Name
 		return nil, err
 	}
 	rows, err := s.stmt.QueryContext(ctx, arguments(values)...)
-	return forwardRows(s.to.track(rows, s.to.guard.NoteResult(ctx, err)))
+	return forwardRows(s.to.track(ctx, rows, err))
 }
 
 // forwardedRows passes on the values and the column types of the pool's driver.

@@ -89,6 +89,14 @@ func (g *Guard) Bypasses() []string {
 	return g.bypasses
 }
 
+// MayUndoUnseenSavepoint reports whether a statement rolls back to a savepoint that only a bypass can have set.
+func (g *Guard) MayUndoUnseenSavepoint(statement string) bool {
+	return len(g.Bypasses()) > 0 && slices.ContainsFunc(g.Dialect.heads(statement), func(head []string) bool {
+		isRollback := strings.EqualFold(head[0], "ROLLBACK") && savepointControl.MatchString(wordsOf(head))
+		return isRollback && !g.Savepoints.isOpen(g.Dialect.name(head[len(head)-1]))
+	})
+}
+
 // Refuse records an attempt to end the transaction, and returns the error for it.
 func (g *Guard) Refuse() error {
 	g.mu.Lock()
@@ -102,6 +110,7 @@ func (g *Guard) Admit(script string) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	heads := g.Dialect.heads(script)
+	isAmbiguous := len(heads) > 1 && g.Dialect.mayBeOneStatement(script)
 	isFlat := !slices.ContainsFunc(heads, g.Dialect.suggestsBody)
 	for i, head := range heads {
 		words := wordsOf(head)
@@ -113,6 +122,7 @@ func (g *Guard) Admit(script string) error {
 		case harmless.MatchString(words):
 		case savepointControl.MatchString(words):
 			g.Savepoints.noteStatement(strings.ToUpper(head[0]), g.Dialect.name(head[len(head)-1]))
+		case isAmbiguous && i > 0: // These words may be inside a literal.
 		case isCertain && ending.MatchString(words), isBracket && bracket.MatchString(words):
 			g.refusal = ErrControl
 			return g.refusal

@@ -11,9 +11,8 @@ const headTokens = 8
 var dollarQuote = regexp.MustCompile(`^\$(?:[\pL_][\pL\d_]*)?\$`)
 
 // heads splits SQL at its semicolons, and returns the first tokens of each statement, without comments. A literal or a
-// quoted name is one token. It assumes the server's default meaning of a backslash, unless that leaves a literal open.
-func (d Dialect) heads(script string) (heads [][]string) {
-	sql := script
+// quoted name is one token. It assumes the server's default meaning of a backslash.
+func (d Dialect) heads(sql string) (heads [][]string) {
 	isScript := strings.Contains(sql, ";")
 	head := make([]string, 0, headTokens)
 	for sql != "" && (isScript || len(head) < headTokens) {
@@ -23,9 +22,6 @@ func (d Dialect) heads(script string) (heads [][]string) {
 		}
 		token := sql[:d.tokenLength(sql)]
 		sql = sql[len(token):]
-		if sql == "" && d == MySQL && d.tokenLength(token+" ") > len(token) && strings.Contains(script, `\`) {
-			return d.heads(strings.ReplaceAll(script, `\`, "/")) // The session must have NO_BACKSLASH_ESCAPES.
-		}
 		if token == ";" && len(head) > 0 {
 			heads = append(heads, head)
 			head = nil
@@ -37,6 +33,15 @@ func (d Dialect) heads(script string) (heads [][]string) {
 		heads = append(heads, head)
 	}
 	return heads
+}
+
+// mayBeOneStatement reports whether a script is one complete statement under MySQL's NO_BACKSLASH_ESCAPES.
+func (d Dialect) mayBeOneStatement(script string) bool {
+	if d != MySQL || !strings.Contains(script, `\`) {
+		return false
+	}
+	heads := d.heads(strings.ReplaceAll(script, `\`, "/") + "\n;sentinel") // An open literal swallows the sentinel.
+	return len(heads) == 2 && heads[1][0] == "sentinel"
 }
 
 // blankLength returns the length of the space or comment at the start of the text, or 0.

@@ -59,6 +59,12 @@ func (s *Savepoints) Err() error {
 	return s.err
 }
 
+func (s *Savepoints) isOpen(name string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.open, func(candidate savepoint) bool { return candidate.name == name })
+}
+
 // noteStatement follows a statement that the guard has admitted. A savepoint that it has not seen counts as the oldest.
 func (s *Savepoints) noteStatement(verb, name string) {
 	s.mu.Lock()
