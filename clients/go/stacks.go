@@ -25,7 +25,7 @@ func goroutineAfter(trace, label string) goroutineID {
 }
 
 // goroutinesBlockedIn returns the goroutines whose stack trace has a frame, and those that wait for such a goroutine
-// in an errgroup. It pauses the whole process, for about 10 µs per goroutine.
+// in an errgroup. It pauses the whole process.
 func goroutinesBlockedIn(frame string) map[goroutineID]bool {
 	traces := map[goroutineID]string{}
 	for trace := range strings.SplitSeq(dumpStacks(), "\n\n") {
