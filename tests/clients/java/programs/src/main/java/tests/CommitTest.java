@@ -87,17 +87,27 @@ class CommitTest {
     @ValueSource(strings = {"jdbc", "jpa"})
     void aLaterExecutionListenerEndsTheTransaction(String kind) throws Exception {
         start(kind);
-        app.context.getBean(ConfigurableTransactionManager.class).addListener(new TransactionExecutionListener() {
-            @Override
-            public void beforeCommit(TransactionExecution execution) {
-                if (failsLate == Thread.currentThread()) {
-                    failsLate = null;
-                    app.db.execute("ROLLBACK");
-                    app.db.update("INSERT INTO note VALUES (?)", app.name);
-                }
-            }
+        addLateListener(() -> {
+            app.db.execute("ROLLBACK");
+            app.db.update("INSERT INTO note VALUES (?)", app.name);
         });
         assertDeadLetter(1, connection -> failsLate = Thread.currentThread());
+    }
+
+    @ParameterizedTest
+    @ValueSource(strings = {"jdbc", "jpa"})
+    void aLaterExecutionListenerCatchesAnError(String kind) throws Exception {
+        start(kind);
+        addLateListener(this::catchError);
+        TallyClient.Work<Exception> work = connection -> {
+            write(connection);
+            failsLate = Thread.currentThread();
+        };
+        if (App.ON_POSTGRES) { // Its COMMIT rolls back without an error.
+            assertDeadLetter(0, work);
+        } else {
+            assertAppliedOnce(work);
+        }
     }
 
     @ParameterizedTest
@@ -259,6 +269,18 @@ class CommitTest {
             client = TallyClient.builder(app.name, app.db.getDataSource()).nodes(App.NODES).build();
             client.listen(Subscription.to(app.name), this::handle);
         }
+    }
+
+    private void addLateListener(Runnable action) {
+        app.context.getBean(ConfigurableTransactionManager.class).addListener(new TransactionExecutionListener() {
+            @Override
+            public void beforeCommit(TransactionExecution execution) {
+                if (failsLate == Thread.currentThread()) {
+                    failsLate = null;
+                    action.run();
+                }
+            }
+        });
     }
 
     private void assertAppliedOnce(TallyClient.Work<Exception> work) throws Exception {
