@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -220,6 +221,10 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	for _, caller := range t.guard.Bypasses() {
 		t.db.client.warnCallerOnce(caller, "tallymq: a transaction that publishes has called Conn(). If it rolls back a "+
 			"savepoint on that connection, its messages are still sent. Set and roll back savepoints through tx itself")
+	}
+	if t.guard.Savepoints.IsInDoubt() {
+		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a later CALL or EXECUTE may have "+
+			"rolled back its savepoint; publish after that statement", "topic", out.messages[0].topic)
 	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)
 	if err != nil {

@@ -125,6 +125,21 @@ func TestSavepointsInNamedStatements(t *testing.T) {
 	})
 }
 
+func TestProcedureInsideSavepointOfMessageWarns(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		d.exec("CREATE PROCEDURE retreat() ROLLBACK TO a")
+		s := d.store(1, tallymq.Config{})
+		must(d.T, s.transact(d.ctx, func(exec execer, out *tallymq.Out) error {
+			return errors.Join(out.Publish(d.message("k", "")), exec("SAVEPOINT a"), exec("CALL retreat()"))
+		}))
+		equal(d.T, d.countLogs("CALL or EXECUTE"), 0)
+		must(d.T, s.transact(d.ctx, func(exec execer, out *tallymq.Out) error {
+			return errors.Join(exec("SAVEPOINT a"), out.Publish(d.message("k", "")), exec("CALL retreat()"))
+		}))
+		equal(d.T, d.countLogs("CALL or EXECUTE"), 1)
+	})
+}
+
 func TestPgxConnWarnsOnceForEachLineThatPublishes(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		_, s := d.pgxStore(d.pool(1), tallymq.Config{})

@@ -34,6 +34,7 @@ var (
 	// MySQL commits before each of these statements.
 	implicitCommit = regexp.MustCompile(`^(CREATE|DROP|ALTER|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|CHECK|OPTIMIZE|REPAIR|` +
 		`FLUSH|ANALYZE TABLE|SET (SESSION |@ @ (SESSION \. )?)?AUTOCOMMIT = (1|ON|TRUE)) `)
+	opaque        = regexp.MustCompile(`^(CALL|EXECUTE) `)
 	harmless      = regexp.MustCompile(`^(BEGIN NOT ATOMIC|(CREATE( OR REPLACE)?|DROP) (TEMPORARY|PREPARE)) `)
 	setsIsolation = regexp.MustCompile(`^SET (LOCAL |SESSION )?TRANSACTION(_| .*)ISOLATION `)
 )
@@ -129,6 +130,8 @@ func (g *Guard) Admit(script string) error {
 		case isCertain && g.Dialect == MySQL && implicitCommit.MatchString(words):
 			g.refusal = errImplicitCommit
 			return g.refusal
+		case g.Dialect == MySQL && opaque.MatchString(words):
+			g.Savepoints.noteOpaqueStatement()
 		case g.Dialect == PostgreSQL:
 			g.noteSetting(words)
 		}

@@ -13,10 +13,11 @@ var ErrUndone = errors.New("tallymq: a savepoint was rolled back after a message
 // Savepoints detects a rollback to a savepoint that is older than a message. Such a transaction must fail. Withdrawing
 // the message instead would lose it in silence if a statement was misread.
 type Savepoints struct {
-	mu       sync.Mutex
-	messages int
-	open     []savepoint
-	err      error
+	mu        sync.Mutex
+	messages  int
+	open      []savepoint
+	err       error
+	isInDoubt bool
 }
 
 type savepoint struct {
@@ -57,6 +58,21 @@ func (s *Savepoints) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.err
+}
+
+// IsInDoubt reports whether a statement whose effects cannot be read has run inside the savepoint of a message.
+func (s *Savepoints) IsInDoubt() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.isInDoubt
+}
+
+func (s *Savepoints) noteOpaqueStatement() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.open) > 0 && s.open[0].messages < s.messages {
+		s.isInDoubt = true
+	}
 }
 
 func (s *Savepoints) isOpen(name string) bool {
