@@ -206,8 +206,7 @@ build/mysql/bin/mysqld:
 
 .PHONY: soak-mysql
 soak-mysql: mysqlclient build/mysql/bin/mysqld
-	@$(PYTEST) -m needs_mysql tests/sdk/databases tests/sdk/sink tests/workloads tests/clients/java \
-		tests/compatibility/test_sink_values.py tests/examples/test_table_copy.py
+	@$(PYTEST) -m needs_mysql
 	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_slips.py tests/sdk/inbox/test_hidden_rows.py
 
 soak-fuzz:

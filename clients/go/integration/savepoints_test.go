@@ -4,6 +4,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -58,8 +59,15 @@ func trySavepoints[Tx any](d *database, s *tallymq.Store[Tx], name string, exec 
 	}
 }
 
+func (d *database) needPreparedSavepoints() {
+	if d.driver == "mysql" && !strings.Contains(d.column("SELECT VERSION()")[0], "MariaDB") {
+		d.Skip("MySQL, unlike MariaDB, cannot prepare a savepoint statement")
+	}
+}
+
 func TestSavepointsInPreparedStatements(t *testing.T) {
 	forDrivers(t, unwrappedDrivers, func(d *database) {
+		d.needPreparedSavepoints()
 		db := d.open(d.driver, d.source)
 		client, s := d.sqlStore(db, tallymq.Config{})
 		exec := func(tx tallysql.Tx, statement string) error { return errorOf(tx.ExecContext(d.ctx, statement)) }

@@ -56,6 +56,7 @@ func TestUnwrappedTransactionCannotEndEarly(t *testing.T) {
 
 func TestMessagesFollowUnwrappedSavepoints(t *testing.T) {
 	forDrivers(t, unwrappedDrivers, func(d *database) {
+		d.needPreparedSavepoints()
 		client, s := d.sqlStore(d.open(d.driver, d.source), tallymq.Config{})
 		run := func(name string, steps ...string) error {
 			return s.Transact(d.ctx, func(guarded tallysql.Tx, out *tallymq.Out) error {
