@@ -22,16 +22,18 @@ type guarded struct {
 	messages int
 }
 
+// preparedField holds a connection's prepared statements by their names. No method returns them.
+var preparedField, _ = reflect.TypeFor[pgx.Conn]().FieldByName("preparedStatements")
+
 // textOf returns the SQL that pgx runs for an argument that may be the name of a prepared statement.
 func (g *guarded) textOf(sql string) string {
 	if g.hasEnded.Load() {
 		return sql // The connection may serve another goroutine by now.
 	}
-	// No method returns a prepared statement by its name.
-	prepared := reflect.ValueOf(g.Tx.Conn()).Elem().FieldByName("preparedStatements")
-	if !prepared.IsValid() || prepared.Type() != reflect.TypeFor[map[string]*pgconn.StatementDescription]() {
-		return sql
+	if preparedField.Type != reflect.TypeFor[map[string]*pgconn.StatementDescription]() {
+		return sql // The application may use another version of pgx.
 	}
+	prepared := reflect.ValueOf(g.Tx.Conn()).Elem().FieldByIndex(preparedField.Index)
 	statement := prepared.MapIndex(reflect.ValueOf(sql))
 	if !statement.IsValid() {
 		return sql

@@ -161,7 +161,10 @@ func (g *Guard) noteSetting(words string) {
 
 // NoteResult records and returns the error of a statement that ran with ctx.
 func (g *Guard) NoteResult(ctx context.Context, err error) error {
-	if deadline, hasDeadline := ctx.Deadline(); err != nil && hasDeadline && !time.Now().Before(deadline) {
+	if err == nil {
+		return nil
+	}
+	if deadline, hasDeadline := ctx.Deadline(); hasDeadline && !time.Now().Before(deadline) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.hasTimedOut = true
