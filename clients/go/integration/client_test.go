@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -31,6 +32,11 @@ func (w *world) cli(args ...string) string {
 		w.Fatalf("%v: %v\n%s", args, err, output)
 	}
 	return string(output)
+}
+
+func (w *world) setPaused(isPaused bool) {
+	w.Helper()
+	must(w.T, errorOf(w.admin.UpdateTopic(w.ctx, &pb.UpdateTopicRequest{Name: w.name, Paused: &isPaused})))
 }
 
 func (w *world) consume(client *tallymq.Client, options tallymq.HandlerOptions, handler func(context.Context, *tallymq.Delivery) error) func() {
@@ -127,27 +133,24 @@ func TestPublishFollowsRecreatedTopic(t *testing.T) {
 
 func TestBufferBoundsWaitingMessages(t *testing.T) {
 	w := newWorld(t)
-	client := w.client(tallymq.Config{BufferBytes: 8 << 20})
-	w.publish(client, "k", "first")
-	w.cli("topic", "update", w.name, "--pause")
-	ctx, cancel := context.WithTimeout(w.ctx, 2*time.Second)
-	defer cancel()
-	var group sync.WaitGroup
-	var unqueued atomic.Int32
-	for range 5 {
-		group.Go(func() {
-			_, err := client.Publish(ctx, w.message("large", string(make([]byte, 3<<20))))
-			if strings.Contains(fmt.Sprint(err), "not queued") {
-				unqueued.Add(1)
-			}
-		})
+	client := w.client(tallymq.Config{BufferBytes: 8 << 20, Timeout: 3 * patience})
+	large := make([]byte, 3<<20)
+	// Each message has its own key and frame, so only the buffer can hold it back.
+	calls := 0
+	publish := func(timeout time.Duration) error {
+		ctx, cancel := context.WithTimeout(w.ctx, timeout)
+		defer cancel()
+		calls++
+		key := fmt.Sprint(calls)
+		return errorOf(client.PublishOnce(ctx, key, tallymq.Message{Topic: w.name, Key: key, Body: large}))
 	}
-	group.Wait()
-	w.cli("topic", "update", w.name, "--resume")
-	if unqueued.Load() == 0 {
-		t.Error("15 MiB fitted into a buffer of 8 MiB")
+	w.setPaused(true)
+	for range 2 {
+		eventually(t, "a message to be in flight", func() bool { return errors.Is(publish(time.Second), tallymq.ErrOutcomeUnknown) })
 	}
-	equal(t, w.delivered(client), []string{"first"})
+	wantText(t, publish(2*time.Second), "not queued")
+	w.setPaused(false)
+	must(t, publish(patience))
 }
 
 func TestLeaseIsRenewedAndShutdownGivesBack(t *testing.T) {
@@ -266,7 +269,6 @@ func TestDifferentHandlersAreReported(t *testing.T) {
 	w.waitForLog("ignore")
 }
 
-// TestMessageThatKillsItsProcessIsTheOnlyDeadLetter runs its consumers as child processes of this program.
 // TestAloneFailover freezes one node, and kills another.
 func TestAloneFailover(t *testing.T) {
 	w := newWorld(t)

@@ -16,7 +16,7 @@ func TestTimedOutPublishStaysAheadOfItsKey(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
 		s := d.store(1, tallymq.Config{})
 		must(d.T, d.send(s, "a"))
-		d.cli("topic", "update", d.name, "--pause")
+		d.setPaused(true)
 		want := []string{"a"}
 		eventually(d.T, "a publish to time out", func() bool {
 			ctx, cancel := context.WithTimeout(d.ctx, time.Second)
@@ -41,7 +41,7 @@ func TestTimedOutPublishStaysAheadOfItsKey(t *testing.T) {
 			wantError(d.T, err, context.Canceled)
 			wantError(d.T, err, tallymq.ErrUnavailable)
 		}
-		d.cli("topic", "update", d.name, "--resume")
+		d.setPaused(false)
 		must(d.T, d.send(s, "c"))
 		equal(d.T, d.delivered(s.client), append(want, "c"))
 	})
