@@ -1,5 +1,6 @@
 """Runs the Go tests in clients/go/integration, with the race detector, against real nodes and databases."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -18,6 +19,9 @@ from tests.support.servers import MariaDb, MySql
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 
+PROGRESS = re.compile(r"^ *(=== |--- PASS).*\n", re.MULTILINE)
+"""The lines of Go's verbose output, about a thousand, that would bury the cause of a failure."""
+
 
 @pytest.fixture(scope="module")
 def go_test(tmp_path_factory):
@@ -29,7 +33,10 @@ def go_test(tmp_path_factory):
 
     def run(selection, nodes, **variables):
         environment = {"TEST_NODES": nodes, "TEST_CLI": str(Path(sys.executable).with_name("tallymq")), **variables}
-        output = toolchains.run(folder, program, selection, "-test.parallel=8", "-test.v", **environment)
+        try:
+            output = toolchains.run(folder, program, selection, "-test.parallel=8", "-test.v", **environment)
+        except RuntimeError as error:
+            raise AssertionError(PROGRESS.sub("", str(error))) from None
         assert "--- PASS" in output
 
     return run
