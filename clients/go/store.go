@@ -58,9 +58,14 @@ func (s *Store[Tx]) Migrate(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		if !tables.IsLocked(err) || !sleep(ctx, jitter(retryPauseMax)) {
-			return fmt.Errorf("tallymq: the tables cannot be created: %w", err)
+		if tables.IsLocked(err) && sleep(ctx, jitter(retryPauseMax)) {
+			continue
 		}
+		// lib/pq reports the end of a context as a cancellation by the user.
+		if ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
+			err = fmt.Errorf("%w: %w", ctx.Err(), err)
+		}
+		return fmt.Errorf("tallymq: the tables cannot be created: %w", err)
 	}
 }
 

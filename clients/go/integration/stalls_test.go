@@ -233,3 +233,15 @@ func TestRunWaitsForUserAndNamesWrongSetting(t *testing.T) {
 		d.waitUntilDrained()
 	})
 }
+
+func TestMigrateNamesItsTimeout(t *testing.T) {
+	forDrivers(t, []string{"pq"}, func(d *database) {
+		blocker, err := d.direct.BeginTx(d.ctx, nil)
+		must(d.T, err)
+		must(d.T, errorOf(blocker.Exec("CREATE TABLE tallymq_txn ()")))
+		client := d.client(tallymq.Config{Timeout: 500 * time.Millisecond})
+		s, err := tallysql.New(client, d.direct, tallysql.PostgreSQL)
+		must(d.T, err)
+		wantError(d.T, s.Migrate(d.ctx), context.DeadlineExceeded)
+	})
+}

@@ -30,7 +30,6 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"tallymq.example/tallymq"
-	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 	"tallymq.example/tallymq/tallypgx"
 	"tallymq.example/tallymq/tallysql"
@@ -498,7 +497,7 @@ func (d *database) sqlStore(db *sql.DB, config tallymq.Config) (*tallymq.Client,
 // migrate tries again, because a test's short Config.Timeout may end while other tests hold the migration's lock.
 func (d *database) migrate(migrate func(context.Context) error) {
 	err := migrate(d.ctx)
-	for retries := 0; retries < 10 && (errors.Is(err, context.DeadlineExceeded) || tables.IsLocked(err)); retries++ {
+	for retries := 0; retries < 10 && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)); retries++ {
 		err = migrate(d.ctx)
 	}
 	must(d.T, err)
