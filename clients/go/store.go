@@ -229,7 +229,7 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	}
 	if t.guard.Savepoints.IsInDoubt() {
 		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a later CALL or EXECUTE may have "+
-			"rolled back its savepoint; publish after that statement", "topic", out.messages[0].topic)
+			"rolled back its savepoint; publish after the savepoint is released", "topic", out.messages[0].topic)
 	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)
 	if err != nil {

@@ -148,6 +148,28 @@ func TestProcedureInsideSavepointOfMessageWarns(t *testing.T) {
 	})
 }
 
+func TestPreparedProcedureInsideSavepointOfMessageWarns(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		d.exec("CREATE PROCEDURE retreat() ROLLBACK TO a")
+		onPool, err := d.direct.Prepare("CALL retreat()")
+		must(d.T, err)
+		for warnings, prepare := range []func(tallysql.Tx) (*sql.Stmt, error){
+			func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, "DO 1") },
+			func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, "CALL retreat()") },
+			func(tx tallysql.Tx) (*sql.Stmt, error) { return tallysql.Stmt(d.ctx, tx, onPool), nil },
+		} {
+			_, s := d.sqlStore(d.direct, tallymq.Config{})
+			must(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, out *tallymq.Out) error {
+				statement, err := prepare(tx)
+				must(d.T, err)
+				must(d.T, errorOf(tx.ExecContext(d.ctx, "SAVEPOINT a")))
+				return errors.Join(out.Publish(d.message("k", "")), errorOf(statement.Exec()))
+			}))
+			equal(d.T, d.countLogs("CALL or EXECUTE"), warnings)
+		}
+	})
+}
+
 func TestPgxConnWarnsOnceForEachLineThatPublishes(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
 		_, s := d.pgxStore(d.pool(1), tallymq.Config{})

@@ -87,7 +87,7 @@ func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.Com
 }
 
 func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
-	if !tables.PostgreSQL.HasSavepointStatement(sql) { // A savepoint statement counts only when it runs.
+	if controlsSavepoints := g.guard.NotePrepared(sql); !controlsSavepoints {
 		if err := g.guard.Admit(sql); err != nil {
 			return nil, err
 		}

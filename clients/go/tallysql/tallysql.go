@@ -78,7 +78,7 @@ func (g *guarded) Rollback() error { return g.guard.Refuse() }
 func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 	// No method returns a statement's text.
 	query := reflect.ValueOf(stmt).Elem().FieldByName("query").String()
-	if g.guard.Dialect.HasSavepointStatement(query) {
+	if controlsSavepoints := g.guard.NotePrepared(query); controlsSavepoints {
 		if forwarded, err := g.unwrap().PrepareContext(ctx, query); err == nil {
 			return forwarded
 		}
@@ -110,7 +110,7 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 }
 
 func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
-	if g.guard.Dialect.HasSavepointStatement(query) {
+	if controlsSavepoints := g.guard.NotePrepared(query); controlsSavepoints {
 		return g.prepareSavepoint(ctx, query)
 	}
 	if err := g.admit(query); err != nil {

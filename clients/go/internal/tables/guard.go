@@ -139,6 +139,21 @@ func (g *Guard) Admit(script string) error {
 	return nil
 }
 
+// NotePrepared records a prepared script. It reports whether the script has a SAVEPOINT, RELEASE or ROLLBACK TO, in
+// which case the driver must pass each run to Admit.
+func (g *Guard) NotePrepared(script string) (controlsSavepoints bool) {
+	for _, head := range g.Dialect.heads(script) {
+		words := wordsOf(head)
+		if savepointControl.MatchString(words) {
+			return true
+		}
+		if g.Dialect == MySQL && opaque.MatchString(words) {
+			g.Savepoints.notePreparedOpaqueStatement()
+		}
+	}
+	return false
+}
+
 // suggestsBody reports whether a statement shows that its script may have a body with semicolons, as a trigger does.
 func (d Dialect) suggestsBody(head []string) bool {
 	verb := strings.ToUpper(head[0])

@@ -18,6 +18,8 @@ type Savepoints struct {
 	open      []savepoint
 	err       error
 	isInDoubt bool
+	// hasOpaqueStatement is set once a CALL or EXECUTE has been prepared, and so may run unseen at any time.
+	hasOpaqueStatement bool
 }
 
 type savepoint struct {
@@ -25,16 +27,14 @@ type savepoint struct {
 	messages int
 }
 
-// HasSavepointStatement reports whether a script has a SAVEPOINT, RELEASE or ROLLBACK TO.
-func (d Dialect) HasSavepointStatement(script string) bool {
-	return slices.ContainsFunc(d.heads(script), func(head []string) bool { return savepointControl.MatchString(wordsOf(head)) })
-}
-
 // NoteMessage records that the application has published a message.
 func (s *Savepoints) NoteMessage() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.messages++
+	if s.hasOpaqueStatement && len(s.open) > 0 {
+		s.isInDoubt = true
+	}
 }
 
 // Messages returns the number of messages so far, which a driver keeps with each savepoint that it sets.
@@ -60,7 +60,7 @@ func (s *Savepoints) Err() error {
 	return s.err
 }
 
-// IsInDoubt reports whether a statement whose effects cannot be read has run inside the savepoint of a message.
+// IsInDoubt reports whether a statement whose effects cannot be read may have run inside the savepoint of a message.
 func (s *Savepoints) IsInDoubt() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,6 +73,13 @@ func (s *Savepoints) noteOpaqueStatement() {
 	if len(s.open) > 0 && s.open[0].messages < s.messages {
 		s.isInDoubt = true
 	}
+}
+
+func (s *Savepoints) notePreparedOpaqueStatement() {
+	s.mu.Lock()
+	s.hasOpaqueStatement = true
+	s.mu.Unlock()
+	s.noteOpaqueStatement()
 }
 
 func (s *Savepoints) isOpen(name string) bool {
