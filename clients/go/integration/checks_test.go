@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -138,8 +139,18 @@ func TestCheckAfterFailback(t *testing.T) {
 
 func TestCheckWaitsForOpenTransaction(t *testing.T) {
 	forDrivers(t, allDrivers, func(d *database) {
-		s := d.store(1, tallymq.Config{})
-		own, server := d.stamp(s)
+		sender := d.store(1, tallymq.Config{})
+		own, server := d.stamp(sender)
+		must(d.T, sender.client.Close(d.ctx))
+		// Without a token, the checker gets no check before the marker is written.
+		var hasMarker atomic.Bool
+		checker := d.store(1, tallymq.Config{Token: func(context.Context) (string, error) {
+			if !hasMarker.Load() {
+				return "", errExpected
+			}
+			return "", nil
+		}})
+		must(d.T, checker.transact(d.ctx, func(execer, *tallymq.Out) error { return nil }))
 		tx, err := d.direct.Begin()
 		must(d.T, err)
 		_, err = tx.Exec(insert("slow"))
@@ -147,6 +158,7 @@ func TestCheckWaitsForOpenTransaction(t *testing.T) {
 		id := d.orphan(&pb.Record{Database: own, DatabaseServer: server})
 		_, err = tx.Exec("INSERT INTO tallymq_txn VALUES ('" + id.String() + "', 1, 1)")
 		must(d.T, err)
+		hasMarker.Store(true)
 		if d.driver != "sqlite" { // There the check waits for the write lock, and is not repeated.
 			d.outcome(id, inDoubt)
 		}

@@ -141,7 +141,7 @@ func TestBufferBoundsWaitingMessages(t *testing.T) {
 		ctx, cancel := context.WithTimeout(w.ctx, timeout)
 		defer cancel()
 		calls++
-		key := fmt.Sprint(calls)
+		key := fmt.Sprint(w.name, calls) // The topics of a shard share their request ids.
 		return errorOf(client.PublishOnce(ctx, key, tallymq.Message{Topic: w.name, Key: key, Body: large}))
 	}
 	w.setPaused(true)

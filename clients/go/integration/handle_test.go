@@ -161,6 +161,7 @@ func TestPruningKeepsRecentRowsAndHorizonRefusesOldMessages(t *testing.T) {
 		eventually(d.T, "a pass to delete the old row", func() bool {
 			return fmt.Sprint(d.column("SELECT topic FROM tallymq_inbox WHERE created_ms = 1 AND topic <> ''")) == "[other]"
 		})
+		d.waitUntilDrained()
 		stop()
 		equal(d.T, d.column("SELECT COUNT(*) FROM tallymq_inbox WHERE topic = '"+d.name+"'"), []string{"1"})
 		equal(d.T, d.column("SELECT COUNT(*) FROM tallymq_pruned"), []string{"4"})

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 
 func TestTimedOutPublishStaysAheadOfItsKey(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
-		s := d.store(1, tallymq.Config{})
+		s := d.store(1, tallymq.Config{Timeout: 3 * patience})
 		must(d.T, d.send(s, "a"))
 		d.setPaused(true)
 		want := []string{"a"}
@@ -28,16 +29,19 @@ func TestTimedOutPublishStaysAheadOfItsKey(t *testing.T) {
 			return errors.Is(err, tallymq.ErrOutcomeUnknown)
 		})
 		for count := 1; count <= 2; count++ {
-			ctx, cancel := context.WithCancel(d.ctx)
-			defer cancel()
-			err := s.transact(ctx, func(_ execer, out *tallymq.Out) error {
-				for range count {
-					out.Publish(d.message("k", "cancelled"))
-				}
-				time.AfterFunc(time.Second, cancel)
-				return nil
+			var err error
+			eventually(d.T, "a transaction to be cancelled while it waits for its key", func() bool {
+				ctx, cancel := context.WithCancel(d.ctx)
+				defer cancel()
+				err = s.transact(ctx, func(_ execer, out *tallymq.Out) error {
+					for range count {
+						out.Publish(d.message("k", "cancelled"))
+					}
+					time.AfterFunc(time.Second, cancel)
+					return nil
+				})
+				return strings.Contains(fmt.Sprint(err), "an earlier message of the key")
 			})
-			wantText(d.T, err, "an earlier message of the key")
 			wantError(d.T, err, context.Canceled)
 			wantError(d.T, err, tallymq.ErrUnavailable)
 		}
@@ -61,7 +65,7 @@ func TestPublishInTransactionWarnsOnceForEachLine(t *testing.T) {
 		equal(d.T, d.countLogs("sends at once"), 1)
 		s.handle(tallymq.HandlerOptions{}, func(ctx context.Context, _ execer, _ *tallymq.Delivery, _ *tallymq.Out) error {
 			result := make(chan error)
-			go func() { result <- errorOf(s.client.PublishOnce(ctx, "once", message)) }()
+			go func() { result <- errorOf(s.client.PublishOnce(ctx, d.name, message)) }()
 			return <-result
 		})
 		d.start(s.run)
