@@ -53,17 +53,24 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 func (s *Store[Tx]) Migrate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
 	defer cancel()
+	var lockErr error
 	for {
 		err := s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Migrate(ctx) })
 		if err == nil {
 			return nil
 		}
-		if tables.IsLocked(err) && sleep(ctx, jitter(retryPauseMax)) {
-			continue
+		if tables.IsLocked(err) {
+			lockErr = err
+			if sleep(ctx, jitter(retryPauseMax)) {
+				continue
+			}
 		}
-		// lib/pq reports the end of a context as a cancellation by the user.
-		if ctx.Err() != nil && !errors.Is(err, ctx.Err()) {
-			err = fmt.Errorf("%w: %w", ctx.Err(), err)
+		// lib/pq reports a timeout as a cancellation by the user, and bun's driver just before the context ends.
+		if deadline, _ := ctx.Deadline(); ctx.Err() != nil || !time.Now().Before(deadline) {
+			err = cmp.Or(lockErr, err)
+			if end := cmp.Or(ctx.Err(), context.DeadlineExceeded); !errors.Is(err, end) {
+				err = fmt.Errorf("%w: %w", end, err)
+			}
 		}
 		return fmt.Errorf("tallymq: the tables cannot be created: %w", err)
 	}

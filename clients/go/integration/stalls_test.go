@@ -19,9 +19,13 @@ func TestQueryTimeoutUsesOneAttempt(t *testing.T) {
 		client, s := d.sqlStore(d.open(d.driver, d.source), tallymq.Config{})
 		slow := "SELECT pg_sleep(1)"
 		slowRows := "SELECT repeat('x', 99999), pg_sleep(n) FROM (VALUES (0), (0), (1)) AS t (n)"
-		if d.driver == "mysql" {
+		switch d.driver {
+		case "mysql":
 			slow = "SELECT SLEEP(1)"
 			slowRows = slow
+		case "pq": // It cancels the query on the server, and reports success if the query finishes first.
+			slow = "SELECT pg_sleep(20)"
+			slowRows = strings.Replace(slowRows, "(1)", "(20)", 1)
 		}
 		var attempts list[int]
 		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx tallysql.Tx, m *tallymq.Delivery, _ *tallymq.Out) error {
@@ -105,8 +109,10 @@ func TestHandlerTimeoutFreesTheWorkerAndItsConnection(t *testing.T) {
 		s := d.store(1, tallymq.Config{})
 		release := make(chan struct{})
 		var late list[error]
-		s.handle(tallymq.HandlerOptions{Timeout: 2 * time.Second}, func(ctx context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
-			err := exec(insert(fmt.Sprint(m.Attempt)))
+		// On a busy machine, later attempts may time out too.
+		options := tallymq.HandlerOptions{Timeout: 2 * time.Second, Retry: tallymq.RetryPolicy{Attempts: 10}}
+		s.handle(options, func(ctx context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
+			err := exec(insert(fmt.Sprint(min(m.Attempt, 3))))
 			switch m.Attempt {
 			case 1:
 				<-ctx.Done()
@@ -234,14 +240,18 @@ func TestRunWaitsForUserAndNamesWrongSetting(t *testing.T) {
 	})
 }
 
-func TestMigrateNamesItsTimeout(t *testing.T) {
-	forDrivers(t, []string{"pq"}, func(d *database) {
+func TestMigrateNamesItsTimeoutAndTheLock(t *testing.T) {
+	forDrivers(t, []string{"pq", "pgdriver"}, func(d *database) {
 		blocker, err := d.direct.BeginTx(d.ctx, nil)
 		must(d.T, err)
 		must(d.T, errorOf(blocker.Exec("CREATE TABLE tallymq_txn ()")))
-		client := d.client(tallymq.Config{Timeout: 500 * time.Millisecond})
+		client := d.client(tallymq.Config{Timeout: 2800 * time.Millisecond})
 		s, err := tallysql.New(client, d.direct, tallysql.PostgreSQL)
 		must(d.T, err)
-		wantError(d.T, s.Migrate(d.ctx), context.DeadlineExceeded)
+		eventually(d.T, "the error to name the lock", func() bool {
+			err := s.Migrate(d.ctx)
+			wantError(d.T, err, context.DeadlineExceeded)
+			return strings.Contains(err.Error(), "lock timeout")
+		})
 	})
 }

@@ -497,7 +497,7 @@ func (d *database) sqlStore(db *sql.DB, config tallymq.Config) (*tallymq.Client,
 // migrate tries again, because a test's short Config.Timeout may end while other tests hold the migration's lock.
 func (d *database) migrate(migrate func(context.Context) error) {
 	err := migrate(d.ctx)
-	for retries := 0; retries < 10 && (errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)); retries++ {
+	for retries := 0; retries < 10 && errors.Is(err, context.DeadlineExceeded); retries++ {
 		err = migrate(d.ctx)
 	}
 	must(d.T, err)
