@@ -182,6 +182,11 @@ func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
 	out.savepoints = &t.guard.Savepoints
 	err := markStack(func() error { return work(t.tx, out) })
 	t.inner.Reclaim()
+	if t.guard.MayHaveAutocommitted.Load() {
+		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: SQLite has rolled back a transaction after an error. If a "+
+			"statement from tx.PrepareContext ran afterwards, its work is committed, and a retry repeats that work. "+
+			"Return each SQL error, or prepare on tallysql.Unwrap(tx)")
+	}
 	if tables.IsForeignStatement(err) {
 		err = fmt.Errorf("tallymq: the result of tallysql.Unwrap takes no statement that was prepared elsewhere; use "+
 			"tallysql.Stmt, or give tx itself to GORM or to sqlc's New: %w", err)
@@ -235,8 +240,9 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 			"savepoint on that connection, its messages are still sent. Set and roll back savepoints through tx itself")
 	}
 	if t.guard.Savepoints.IsInDoubt() {
-		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a later CALL or EXECUTE may have "+
-			"rolled back its savepoint; publish after the savepoint is released", "topic", out.messages[0].topic)
+		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a later or prepared CALL, EXECUTE or "+
+			"compound statement may have rolled back its savepoint; publish before SAVEPOINT or after RELEASE",
+			"topic", out.messages[0].topic)
 	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)
 	if err != nil {

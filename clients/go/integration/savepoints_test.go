@@ -140,11 +140,11 @@ func TestProcedureInsideSavepointOfMessageWarns(t *testing.T) {
 		must(d.T, s.transact(d.ctx, func(exec execer, out *tallymq.Out) error {
 			return errors.Join(out.Publish(d.message("k", "")), exec("SAVEPOINT a"), exec("CALL retreat()"))
 		}))
-		equal(d.T, d.countLogs("CALL or EXECUTE"), 0)
+		equal(d.T, d.countLogs("may have rolled back its savepoint"), 0)
 		must(d.T, s.transact(d.ctx, func(exec execer, out *tallymq.Out) error {
 			return errors.Join(exec("SAVEPOINT a"), out.Publish(d.message("k", "")), exec("CALL retreat()"))
 		}))
-		equal(d.T, d.countLogs("CALL or EXECUTE"), 1)
+		equal(d.T, d.countLogs("may have rolled back its savepoint"), 1)
 	})
 }
 
@@ -165,7 +165,7 @@ func TestPreparedProcedureInsideSavepointOfMessageWarns(t *testing.T) {
 				must(d.T, errorOf(tx.ExecContext(d.ctx, "SAVEPOINT a")))
 				return errors.Join(out.Publish(d.message("k", "")), errorOf(statement.Exec()))
 			}))
-			equal(d.T, d.countLogs("CALL or EXECUTE"), warnings)
+			equal(d.T, d.countLogs("may have rolled back its savepoint"), warnings)
 		}
 	})
 }

@@ -159,3 +159,39 @@ func TestUnwrappedTransactionReadsAndWritesLikePlainOne(t *testing.T) {
 		}), "tallysql.Stmt")
 	})
 }
+
+func TestCommitThatWasPreparedOnPoolIsRefused(t *testing.T) {
+	forDrivers(t, []string{"pq", "mysql"}, func(d *database) {
+		_, s := d.sqlStore(d.direct, tallymq.Config{})
+		commit, err := d.direct.Prepare("COMMIT")
+		must(d.T, err)
+		wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
+			must(d.T, errorOf(tx.ExecContext(d.ctx, insert("early"))))
+			return errorOf(tallysql.Stmt(d.ctx, tx, commit).Exec())
+		}), tallymq.ErrTxControl)
+		equal(d.T, d.effects(), nil)
+	})
+}
+
+func TestPreparedStatementAfterRollbackBySQLite(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		const text = "INSERT OR ROLLBACK INTO effect VALUES (?, 0)"
+		_, s := d.sqlStore(d.direct, tallymq.Config{})
+		onPool, err := d.direct.Prepare(text)
+		must(d.T, err)
+		ignoreRollback := func(prepare func(tallysql.Tx) (*sql.Stmt, error)) (warnings int) {
+			wantError(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
+				statement, err := prepare(tx)
+				must(d.T, err)
+				for _, name := range []string{"a", "a", "b"} {
+					statement.Exec(name)
+				}
+				return nil
+			}), tallymq.ErrTxEnded)
+			return d.countLogs("SQLite has rolled back")
+		}
+		equal(d.T, ignoreRollback(func(tx tallysql.Tx) (*sql.Stmt, error) { return tallysql.Stmt(d.ctx, tx, onPool), nil }), 0)
+		equal(d.T, d.effects(), nil)
+		equal(d.T, ignoreRollback(func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, text) }), 1)
+	})
+}

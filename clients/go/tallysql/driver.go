@@ -244,6 +244,9 @@ func (s shared) Reclaim() {
 	if closeRows := s.application.closeRows.Load(); closeRows != nil {
 		(*closeRows)()
 	}
+	if s.application.hasPrepared.Load() {
+		s.application.keepOpen()
+	}
 }
 
 // Revoke has nothing to do, because a *sql.Tx is safe for concurrent use.

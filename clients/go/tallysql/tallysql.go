@@ -55,10 +55,15 @@ func New(client *tallymq.Client, db *sql.DB, dialect Dialect) (*Store, error) {
 
 // Stmt binds a statement that was prepared on the pool to tx, as the method StmtContext of a *sql.Tx does.
 func Stmt(ctx context.Context, tx Tx, stmt *sql.Stmt) *sql.Stmt {
-	if g, isOurs := tx.(*guarded); isOurs {
+	g, isOurs := tx.(*guarded)
+	switch {
+	case !isOurs:
+		return Unwrap(tx).StmtContext(ctx, stmt)
+	case g.guard.Dialect == tables.SQLite:
+		return g.forward(ctx, stmt) // Each run needs keepOpen.
+	default:
 		return g.StmtContext(ctx, stmt)
 	}
-	return Unwrap(tx).StmtContext(ctx, stmt)
 }
 
 // guarded is the application's side of a transaction.
@@ -68,6 +73,9 @@ type guarded struct {
 	// closeRows closes the latest result. A connection to a server cannot have an earlier result open.
 	closeRows atomic.Pointer[func()]
 	unwrap    func() *sql.Tx
+	// hasPrepared is set once the application has a statement that runs unseen. PrepareContext cannot forward all
+	// statements, because the pool's own transactions would refuse to bind them.
+	hasPrepared atomic.Bool
 }
 
 // GORM recognizes a transaction by the next three methods, and would otherwise run some statements on the pool.
@@ -76,23 +84,34 @@ func (g *guarded) Commit() error   { return g.guard.Refuse() }
 func (g *guarded) Rollback() error { return g.guard.Refuse() }
 
 func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
-	// No method returns a statement's text.
-	query := reflect.ValueOf(stmt).Elem().FieldByName("query").String()
+	query := textOf(stmt)
 	if controlsSavepoints := g.guard.NotePrepared(query); controlsSavepoints {
-		if forwarded, err := g.unwrap().PrepareContext(ctx, query); err == nil {
-			return forwarded
-		}
+		return g.forward(ctx, stmt)
 	}
 	g.keepOpen()
-	return g.tx.StmtContext(ctx, stmt)
+	return g.tx.StmtContext(g.guard.Context(ctx, query), stmt)
 }
+
+// forward prepares a statement again, so that the guard sees each run.
+func (g *guarded) forward(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
+	if forwarded, err := g.unwrap().PrepareContext(ctx, textOf(stmt)); err == nil {
+		return forwarded
+	}
+	return g.tx.StmtContext(ctx, stmt) // Only database/sql can build a statement that holds the error.
+}
+
+// textOf returns the text of a statement, which has no method for that.
+func textOf(stmt *sql.Stmt) string { return reflect.ValueOf(stmt).Elem().FieldByName("query").String() }
 
 // keepOpen runs before each statement. After some errors SQLite rolls the transaction back, and would then commit
 // each further statement by itself. BEGIN fails within a transaction. Otherwise it begins one that lacks the mark, and
 // so will be rolled back. It costs no round trip.
 func (g *guarded) keepOpen() {
-	if g.guard.Dialect == tables.SQLite {
-		_, _ = g.tx.Exec("BEGIN")
+	if g.guard.Dialect != tables.SQLite {
+		return
+	}
+	if _, err := g.tx.Exec("BEGIN"); err == nil && g.hasPrepared.Load() {
+		g.guard.MayHaveAutocommitted.Store(true)
 	}
 }
 
@@ -116,6 +135,7 @@ func (g *guarded) PrepareContext(ctx context.Context, query string) (*sql.Stmt, 
 	if err := g.admit(query); err != nil {
 		return nil, err
 	}
+	g.hasPrepared.Store(true)
 	stmt, err := g.tx.PrepareContext(ctx, query)
 	return stmt, g.guard.NoteResult(ctx, err)
 }

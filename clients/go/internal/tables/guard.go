@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -34,7 +35,8 @@ var (
 	// MySQL commits before each of these statements.
 	implicitCommit = regexp.MustCompile(`^(CREATE|DROP|ALTER|RENAME|TRUNCATE|GRANT|REVOKE|LOCK|CHECK|OPTIMIZE|REPAIR|` +
 		`FLUSH|ANALYZE TABLE|SET (SESSION |@ @ (SESSION \. )?)?AUTOCOMMIT = (1|ON|TRUE)) `)
-	opaque        = regexp.MustCompile(`^(CALL|EXECUTE) `)
+	// These statements of MySQL can hide others. END and UNTIL close a compound statement.
+	opaque        = regexp.MustCompile(`^(CALL|EXECUTE|SET STATEMENT|END|UNTIL) `)
 	harmless      = regexp.MustCompile(`^(BEGIN NOT ATOMIC|(CREATE( OR REPLACE)?|DROP) (TEMPORARY|PREPARE)) `)
 	setsIsolation = regexp.MustCompile(`^SET (LOCAL |SESSION )?TRANSACTION(_| .*)ISOLATION `)
 )
@@ -59,6 +61,8 @@ func CheckIsolation(level sql.IsolationLevel) error {
 type Guard struct {
 	Dialect    Dialect
 	Savepoints Savepoints
+	// MayHaveAutocommitted is set if SQLite has rolled back while statements could run unseen.
+	MayHaveAutocommitted atomic.Bool
 
 	mu      sync.Mutex
 	refusal error
@@ -115,6 +119,9 @@ func (g *Guard) Admit(script string) error {
 	isFlat := !slices.ContainsFunc(heads, g.Dialect.suggestsBody)
 	for i, head := range heads {
 		words := wordsOf(head)
+		if g.Dialect == MySQL && opaque.MatchString(words) {
+			g.Savepoints.noteOpaqueStatement()
+		}
 		// MySQL's compound statements have branches that may never run.
 		isCertain := g.Dialect != MySQL || isFlat || i == 0 || i == len(heads)-1
 		// Only MySQL commits at a BEGIN.
@@ -130,8 +137,6 @@ func (g *Guard) Admit(script string) error {
 		case isCertain && g.Dialect == MySQL && implicitCommit.MatchString(words):
 			g.refusal = errImplicitCommit
 			return g.refusal
-		case g.Dialect == MySQL && opaque.MatchString(words):
-			g.Savepoints.noteOpaqueStatement()
 		case g.Dialect == PostgreSQL:
 			g.noteSetting(words)
 		}

@@ -47,3 +47,21 @@ func TestGuardReadsEachDialect(t *testing.T) {
 		}
 	}
 }
+
+func TestGuardDoubtsMySQLThatCanHideRollback(t *testing.T) {
+	for script, want := range map[string]bool{
+		"IF 1 THEN ROLLBACK TO a; END IF":                   true,
+		"BEGIN NOT ATOMIC ROLLBACK TO a; END":               true,
+		"REPEAT CALL p(); UNTIL 1 END REPEAT":               true,
+		"SET STATEMENT max_statement_time = 9 FOR CALL p()": true,
+		`DO 'it\'s'; CALL p('it\'s')`:                       true,
+		"SELECT CASE WHEN 1 THEN 'CALL' END":                false,
+	} {
+		guard := Guard{Dialect: MySQL}
+		_ = guard.Admit("SAVEPOINT a")
+		guard.Savepoints.NoteMessage()
+		if err := guard.Admit(script); err != nil || guard.Savepoints.IsInDoubt() != want {
+			t.Errorf("%q: got %v and the doubt %v, want %v", script, err, guard.Savepoints.IsInDoubt(), want)
+		}
+	}
+}

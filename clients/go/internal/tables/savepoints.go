@@ -18,7 +18,7 @@ type Savepoints struct {
 	open      []savepoint
 	err       error
 	isInDoubt bool
-	// hasOpaqueStatement is set once a CALL or EXECUTE has been prepared, and so may run unseen at any time.
+	// hasOpaqueStatement is set once a statement such as CALL has been prepared, and so may run unseen at any time.
 	hasOpaqueStatement bool
 }
 
