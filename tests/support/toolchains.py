@@ -16,8 +16,8 @@ OFFLINE_PRISMA = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bi
 """Keeps Prisma from looking for updates, and from downloading an engine that only its migrations need."""
 GO_LIBRARY = ROOT / "clients" / "go"
 GO_MODULE = "tallymq.example/tallymq"
-BUILD_S = 600
-"""The first build on a machine downloads and compiles the dependencies."""
+BUILD_S = 1_200
+"""Ends a hung tool. A first build, or a whole JUnit suite, can take ten minutes on a busy machine."""
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData")
 """Halves the CPU time of a short run, and leaves no file behind when it is killed."""
 
