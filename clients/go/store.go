@@ -241,7 +241,7 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	}
 	if t.guard.Savepoints.IsInDoubt() {
 		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a later or prepared CALL, EXECUTE or "+
-			"compound statement may have rolled back its savepoint; publish before SAVEPOINT or after RELEASE",
+			"compound statement may have rolled back its savepoint; publish after RELEASE, and only if the work was kept",
 			"topic", out.messages[0].topic)
 	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)
