@@ -195,3 +195,15 @@ func TestPreparedStatementAfterRollbackBySQLite(t *testing.T) {
 		equal(d.T, ignoreRollback(func(tx tallysql.Tx) (*sql.Stmt, error) { return tx.PrepareContext(d.ctx, text) }), 1)
 	})
 }
+
+func TestStatementOfAnotherDatabaseIsRefused(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		_, s := d.sqlStore(d.direct, tallymq.Config{})
+		foreign, err := newDatabase(d.world, d.driver).direct.Prepare(insert("stray"))
+		must(d.T, err)
+		wantText(d.T, s.Transact(d.ctx, func(tx tallysql.Tx, _ *tallymq.Out) error {
+			return errorOf(tallysql.Stmt(d.ctx, tx, foreign).Exec())
+		}), "different database")
+		equal(d.T, d.effects(), nil)
+	})
+}

@@ -56,14 +56,13 @@ func New(client *tallymq.Client, db *sql.DB, dialect Dialect) (*Store, error) {
 // Stmt binds a statement that was prepared on the pool to tx, as the method StmtContext of a *sql.Tx does.
 func Stmt(ctx context.Context, tx Tx, stmt *sql.Stmt) *sql.Stmt {
 	g, isOurs := tx.(*guarded)
-	switch {
-	case !isOurs:
+	if !isOurs {
 		return Unwrap(tx).StmtContext(ctx, stmt)
-	case g.guard.Dialect == tables.SQLite:
-		return g.forward(ctx, stmt) // Each run needs keepOpen.
-	default:
-		return g.StmtContext(ctx, stmt)
 	}
+	if g.guard.Dialect == tables.SQLite { // Each run needs keepOpen.
+		return g.forward(context.WithValue(ctx, preparedKey{}, stmt), stmt)
+	}
+	return g.StmtContext(ctx, stmt)
 }
 
 // guarded is the application's side of a transaction.
@@ -92,7 +91,7 @@ func (g *guarded) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 	return g.tx.StmtContext(g.guard.Context(ctx, query), stmt)
 }
 
-// forward prepares a statement again, so that the guard sees each run.
+// forward returns an equivalent statement whose every run the guard sees.
 func (g *guarded) forward(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 	if forwarded, err := g.unwrap().PrepareContext(ctx, textOf(stmt)); err == nil {
 		return forwarded

@@ -61,7 +61,13 @@ func (f forwarder) Prepare(query string) (sqldriver.Stmt, error) {
 	return f.PrepareContext(context.Background(), query)
 }
 
+// preparedKey is the context key of a pool's statement, which PrepareContext binds instead of preparing its text again.
+type preparedKey struct{}
+
 func (f forwarder) PrepareContext(ctx context.Context, query string) (sqldriver.Stmt, error) {
+	if stmt, isPrepared := ctx.Value(preparedKey{}).(*sql.Stmt); isPrepared {
+		return forwardedStmt{to: f.to, stmt: f.to.tx.StmtContext(ctx, stmt), query: query}, nil
+	}
 	stmt, err := f.to.tx.PrepareContext(ctx, query)
 	return forwardedStmt{to: f.to, stmt: stmt, query: query}, err
 }
