@@ -65,15 +65,22 @@ func (s *Store[Tx]) Migrate(ctx context.Context) error {
 				continue
 			}
 		}
-		// lib/pq reports a timeout as a cancellation by the user, and bun's driver just before the context ends.
-		if deadline, _ := ctx.Deadline(); ctx.Err() != nil || !time.Now().Before(deadline) {
-			err = cmp.Or(lockErr, err)
-			if end := cmp.Or(ctx.Err(), context.DeadlineExceeded); !errors.Is(err, end) {
-				err = fmt.Errorf("%w: %w", end, err)
-			}
-		}
-		return fmt.Errorf("tallymq: the tables cannot be created: %w", err)
+		return fmt.Errorf("tallymq: the tables cannot be created: %w", causeOfFailedMigration(ctx, err, lockErr))
 	}
+}
+
+// causeOfFailedMigration returns err while ctx lasts. After that it names the end of ctx and the last lock error, if
+// any, because lib/pq reports a timeout as a cancellation by the user.
+func causeOfFailedMigration(ctx context.Context, err, lockErr error) error {
+	if ctx.Err() == nil && !tables.IsPastDeadline(ctx) {
+		return err
+	}
+	cause := cmp.Or(lockErr, err)
+	end := cmp.Or(ctx.Err(), context.DeadlineExceeded)
+	if errors.Is(cause, end) {
+		return cause
+	}
+	return fmt.Errorf("%w: %w", end, cause)
 }
 
 // Transact calls work in a database transaction. If work returns nil, the transaction commits, and the messages that

@@ -179,12 +179,15 @@ func (g *Guard) noteSetting(words string) {
 	}
 }
 
+// IsPastDeadline reports whether the deadline of ctx has passed. A driver's socket can time out before ctx.Err is set.
+func IsPastDeadline(ctx context.Context) bool {
+	deadline, hasDeadline := ctx.Deadline()
+	return hasDeadline && !time.Now().Before(deadline)
+}
+
 // NoteResult records and returns the error of a statement that ran with ctx.
 func (g *Guard) NoteResult(ctx context.Context, err error) error {
-	if err == nil {
-		return nil
-	}
-	if deadline, hasDeadline := ctx.Deadline(); hasDeadline && !time.Now().Before(deadline) {
+	if err != nil && IsPastDeadline(ctx) {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.hasTimedOut = true
