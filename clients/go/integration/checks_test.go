@@ -143,13 +143,9 @@ func TestCheckWaitsForOpenTransaction(t *testing.T) {
 		own, server := d.stamp(sender)
 		must(d.T, sender.client.Close(d.ctx))
 		// Without a token, the checker gets no check before the marker is written.
-		var hasMarker atomic.Bool
-		checker := d.store(1, tallymq.Config{Token: func(context.Context) (string, error) {
-			if !hasMarker.Load() {
-				return "", errExpected
-			}
-			return "", nil
-		}})
+		var isCutOff atomic.Bool
+		isCutOff.Store(true)
+		checker := d.store(1, tallymq.Config{Token: tokenUnless(&isCutOff)})
 		must(d.T, checker.transact(d.ctx, func(execer, *tallymq.Out) error { return nil }))
 		tx, err := d.direct.Begin()
 		must(d.T, err)
@@ -158,7 +154,7 @@ func TestCheckWaitsForOpenTransaction(t *testing.T) {
 		id := d.orphan(&pb.Record{Database: own, DatabaseServer: server})
 		_, err = tx.Exec("INSERT INTO tallymq_txn VALUES ('" + id.String() + "', 1, 1)")
 		must(d.T, err)
-		hasMarker.Store(true)
+		isCutOff.Store(false)
 		if d.driver != "sqlite" { // There the check waits for the write lock, and is not repeated.
 			d.outcome(id, inDoubt)
 		}

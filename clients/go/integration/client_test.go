@@ -24,6 +24,16 @@ import (
 
 func ignore(context.Context, *tallymq.Delivery) error { return nil }
 
+// tokenUnless returns a Config.Token that fails, and so prevents new calls, while the flag is set.
+func tokenUnless(isCutOff *atomic.Bool) func(context.Context) (string, error) {
+	return func(context.Context) (string, error) {
+		if isCutOff.Load() {
+			return "", errExpected
+		}
+		return "", nil
+	}
+}
+
 func (w *world) cli(args ...string) string {
 	w.Helper()
 	command := exec.Command(env(w.T, "TEST_CLI"), append(args, "--server", w.nodes[0])...)
@@ -144,6 +154,7 @@ func TestBufferBoundsWaitingMessages(t *testing.T) {
 		key := fmt.Sprint(w.name, calls) // The topics of a shard share their request ids.
 		return errorOf(client.PublishOnce(ctx, key, tallymq.Message{Topic: w.name, Key: key, Body: large}))
 	}
+	w.publish(client, "k", "first")
 	w.setPaused(true)
 	for range 2 {
 		eventually(t, "a message to be in flight", func() bool { return errors.Is(publish(time.Second), tallymq.ErrOutcomeUnknown) })
@@ -151,6 +162,7 @@ func TestBufferBoundsWaitingMessages(t *testing.T) {
 	wantText(t, publish(2*time.Second), "not queued")
 	w.setPaused(false)
 	must(t, publish(patience))
+	equal(t, w.delivered(client), []string{"first"})
 }
 
 func TestLeaseIsRenewedAndShutdownGivesBack(t *testing.T) {
@@ -198,12 +210,7 @@ func TestWaitingMessageIsNotHandledAfterItsLease(t *testing.T) {
 	client := w.client(tallymq.Config{})
 	// Without a token, the first consumer keeps its streams but cannot renew its leases.
 	var isCutOff atomic.Bool
-	first := w.client(tallymq.Config{Timeout: 3 * time.Second, Token: func(context.Context) (string, error) {
-		if isCutOff.Load() {
-			return "", errExpected
-		}
-		return "", nil
-	}})
+	first := w.client(tallymq.Config{Timeout: 3 * time.Second, Token: tokenUnless(&isCutOff)})
 	var handled list[string]
 	release := make(chan struct{})
 	options := tallymq.HandlerOptions{Lease: 8 * time.Second, Name: "same"}
