@@ -248,7 +248,7 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	}
 	if t.guard.Savepoints.IsInDoubt() {
 		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: a message is sent although a later or prepared CALL, EXECUTE or "+
-			"compound statement may have rolled back its savepoint; publish after RELEASE, and only if the work was kept",
+			"compound statement may have rolled back its savepoint; publish last, after any RELEASE, if the work was kept",
 			"topic", out.messages[0].topic)
 	}
 	stamp, err := t.db.stampOf(ctx, t.conn, key)

@@ -65,3 +65,16 @@ func TestGuardDoubtsMySQLThatCanHideRollback(t *testing.T) {
 		}
 	}
 }
+
+func TestGuardDoubtsMessageBetweenProcedures(t *testing.T) {
+	guard := Guard{Dialect: MySQL}
+	_ = guard.Admit("CALL set_savepoint(); CALL debit()")
+	guard.Savepoints.NoteMessage()
+	if guard.Savepoints.IsInDoubt() {
+		t.Error("a message after the last procedure is in doubt")
+	}
+	_ = guard.Admit("CALL retreat()")
+	if !guard.Savepoints.IsInDoubt() {
+		t.Error("a message between two procedures is not in doubt")
+	}
+}

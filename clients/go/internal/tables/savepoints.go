@@ -20,6 +20,8 @@ type Savepoints struct {
 	isInDoubt bool
 	// hasOpaqueStatement is set once a statement such as CALL has been prepared, and so may run unseen at any time.
 	hasOpaqueStatement bool
+	// hidden is the oldest savepoint that such a statement may have set, or nil.
+	hidden *savepoint
 }
 
 type savepoint struct {
@@ -70,7 +72,10 @@ func (s *Savepoints) IsInDoubt() bool {
 func (s *Savepoints) noteOpaqueStatement() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.open) > 0 && s.open[0].messages < s.messages {
+	if s.hidden == nil {
+		s.hidden = &savepoint{messages: s.messages}
+	}
+	if s.hidden.messages < s.messages || len(s.open) > 0 && s.open[0].messages < s.messages {
 		s.isInDoubt = true
 	}
 }
