@@ -42,8 +42,8 @@ type Config struct {
 	// Compression compresses bodies of 1 KiB to 16 MiB, if that makes them smaller. Consumers read any compression.
 	Compression Compression
 	// ReserveConnection makes the handlers of a store leave one connection of its pool free, if the pool has several.
-	// Set it if handlers use the pool beside their transaction. By default they leave one free only after they
-	// were stuck waiting for the pool. The store then frees them with one connection beyond the pool's limit.
+	// Set it in new programs. Without it, the store reads the goroutines' stacks to find handlers that are stuck waiting
+	// for the pool, frees them with one connection beyond the pool's limit, and only then leaves one free.
 	ReserveConnection bool
 
 	// Check answers checks of the half messages from Prepare. A store needs none.

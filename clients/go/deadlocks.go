@@ -29,7 +29,8 @@ const (
 // one more connection for the rest of one transaction, and makes the gate reserve a connection.
 //
 // Handlers that are only slow, or wait for each other, must keep the whole pool and its limit. Neither pgxpool nor
-// database/sql says who waits for a connection, so the detector reads the stacks of the goroutines.
+// database/sql says who waits for a connection, so the detector reads the stacks of the goroutines. With
+// Config.ReserveConnection it reads none, and only warns of an exhausted pool.
 type deadlockDetector struct {
 	client *Client
 	gate   *gate
@@ -44,7 +45,7 @@ type deadlockDetector struct {
 // holder is the open transaction of a handler. deadlockDetector.mu guards its fields.
 type holder struct {
 	tx          tables.SharedTransaction
-	goroutine   goroutineID // empty until the handler is called
+	goroutine   goroutineID // empty until the handler is called, and with Config.ReserveConnection
 	hasReturned bool
 	hasWaited   bool
 	hasLeftPool bool
@@ -68,6 +69,9 @@ func (d *deadlockDetector) remove(h *holder) {
 
 // noteCall runs on the handler's goroutine.
 func (d *deadlockDetector) noteCall(h *holder) {
+	if d.client.config.ReserveConnection {
+		return
+	}
 	id := currentGoroutine()
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -140,6 +144,9 @@ func (d *deadlockDetector) isOverflowing() bool {
 }
 
 func (d *deadlockDetector) mayInspect(isOverdue bool) bool {
+	if d.client.config.ReserveConnection {
+		return false
+	}
 	count := runtime.NumGoroutine()
 	return time.Now().After(d.inspectAt) && (count <= goroutinesMax || isOverdue && count <= goroutinesMaxIfOverdue)
 }
