@@ -60,6 +60,8 @@ type consumer struct {
 	log     *slog.Logger
 	gate    *gate // nil without a store
 
+	deadLetters minuteCounter
+
 	// stopping ends when the shutdown begins, handling when running handlers must give up, and reporting when the last
 	// outcomes have been sent.
 	stopping, handling, reporting context.Context
@@ -207,8 +209,12 @@ func (k *consumer) process(w *work) {
 	unlock := func() {}
 	defer func() {
 		k.mu.Lock()
+		isDead := w.makesDeadLetter(err)
 		k.settle(w, err)
 		k.mu.Unlock()
+		if isDead {
+			k.logDeadLetter(w, err)
+		}
 		if w.batch.Suspect {
 			// If the next suspect killed the process before this outcome is stored, both would use an attempt.
 			w.reporter.flush(k.handling)
@@ -285,8 +291,8 @@ func (k *consumer) attempt(w *work) error {
 	var waits *outage
 	switch {
 	case err == nil || errors.As(err, &waits):
-	case errors.Is(err, errPartlyApplied):
-		k.log.Error("tallymq: a message becomes a dead letter", "id", m.ID, "error", err)
+	case errors.Is(err, errPartlyApplied): // Not even a shutdown may give this message back.
+		k.log.Warn("tallymq: a message was partly applied", "id", m.ID, "error", err)
 	case k.handling.Err() != nil && errors.Is(err, errAbandoned):
 		k.log.Warn("tallymq: the shutdown no longer waits for a handler", "id", m.ID, "error", err)
 		return errGiveBack

@@ -46,13 +46,10 @@ type Delivery struct {
 
 // deliveryOf returns a record of a batch. It fails if the body cannot be decompressed.
 func (c *Client) deliveryOf(batch *pb.Delivery, number int, group string) (*Delivery, error) {
-	record, position := batch.Records.Records[number], batch.FirstPosition+uint32(number)
-	if len(batch.Positions) > 0 {
-		position = batch.Positions[number]
-	}
+	record := batch.Records.Records[number]
 	message, err := c.messageOf(batch.Topic, record)
 	m := &Delivery{
-		Message: message, ID: newID(batch.Instance, batch.Sequence, position), Attempt: int(batch.Attempt),
+		Message: message, ID: idOfRecord(batch, number), Attempt: int(batch.Attempt),
 		Queue: int(batch.Queue), Offset: batch.FirstOffset + uint64(number), VisibleAt: time.UnixMilli(batch.VisibleTimeMs),
 		batch: batch, number: number, group: group,
 	}
@@ -71,6 +68,14 @@ func (c *Client) deliveryOf(batch *pb.Delivery, number int, group string) (*Deli
 		}
 	}
 	return m, err
+}
+
+func idOfRecord(batch *pb.Delivery, number int) ID {
+	position := batch.FirstPosition + uint32(number)
+	if len(batch.Positions) > 0 {
+		position = batch.Positions[number]
+	}
+	return newID(batch.Instance, batch.Sequence, position)
 }
 
 // timeMs returns the time to compare with a horizon. A replay epoch is the time of its reset, and has its own rows.

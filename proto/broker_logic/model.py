@@ -150,6 +150,7 @@ class Delivered(Struct, frozen=True):
     origin: str = ""
     """The cluster that a mirror copied the messages from; empty if they were published here."""
     redrive: Redrive | None = None
+    last_attempt: bool = False
 
 
 class SessionOptions(Struct, frozen=True):

@@ -38,8 +38,8 @@ def lease_command(options: ConsumerOptions, queue: int, records_max: int, record
     )
 
 
-def delivery_of(run: LeasedRun, batch: Sliced, ordered_by_key: bool = False) -> Delivered:
-    """Return the delivery of one range, with only its own records of the batch."""
+def delivery_of(run: LeasedRun, batch: Sliced, ordered_by_key: bool = False, attempts_max: int = 0) -> Delivered:
+    """Return a range's delivery, with only its own records of the batch. Without a group, `attempts_max` is 0."""
     records, crc32c = batch.visible(run.reference.crc32c, run.reference.count, run.selected)
     return Delivered(
         topic=run.topic,
@@ -66,6 +66,7 @@ def delivery_of(run: LeasedRun, batch: Sliced, ordered_by_key: bool = False) -> 
         replay_epoch=run.replay_epoch,
         origin=run.origin,
         redrive=run.redrive,
+        last_attempt=0 < attempts_max <= run.attempt,
     )
 
 

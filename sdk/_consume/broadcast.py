@@ -120,7 +120,7 @@ class BroadcastBuffer:
         """Return False: only a settled message makes room for the next read."""
         return False
 
-    def settle(self, work: Work, failure: Nack | None) -> None:
+    def settle(self, work: Work, failure: Nack | None, error: Exception | None = None) -> None:
         """Drop a message, whatever its outcome."""
         if self.held.pop(work.leased, None) is not None:
             self._held_bytes -= work.size

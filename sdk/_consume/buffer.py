@@ -14,6 +14,7 @@ from typing import Protocol
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
 from tallymq._consume.credit import Credit, Prefetch
+from tallymq._consume.dead_letter_log import DeadLetterLog
 from tallymq._consume.failures import FailedKeys
 from tallymq._consume.groups import join_group
 from tallymq._consume.handlers import ConsumerSpec
@@ -23,7 +24,7 @@ from tallymq._consume.received import Work, credit_bytes, message_of
 from tallymq._consume.subscription import Subscription
 from tallymq._consume.work_queue import WorkQueue
 from tallymq._transport.access import ClusterAccess
-from tallymq.exceptions import TallyError
+from tallymq.exceptions import StaleAttempt, TallyError
 from tallymq.proto import messaging_pb2
 
 log = logging.getLogger("tallymq")
@@ -57,6 +58,7 @@ class Buffer:
         self.held: dict[Leased, Work] = {}
         self.work_queue = WorkQueue(by_key=spec.ordered == "key")
         self._lost = LostLeases(cluster, spec)
+        self._dead_letters = DeadLetterLog(spec.group)
         self._calls = LeaseCalls(spec.group, spec.topic, cluster, self._lost)
         self._batchers: dict[int, OutcomeBatcher] = {}
         self._failures: dict[int, FailedKeys] = {}
@@ -110,6 +112,7 @@ class Buffer:
             leased = Leased(delivery.queue, delivery.lease, message.offset)
             work = Work(message, leased, shard, credit_bytes(record), credit, now)
             work.refundable, work.suspect = delivery.refundable, delivery.suspect
+            work.is_last_attempt = delivery.last_attempt
             if record.compression:
                 work.compressed = record
             credit.received(work.size)
@@ -146,8 +149,8 @@ class Buffer:
         for work in [work for work in self.held.values() if work.credit is credit]:
             self._forget(work)
 
-    def settle(self, work: Work, failure: Nack | None) -> None:
-        """Report how a message was handled, unless its lease is lost."""
+    def settle(self, work: Work, failure: Nack | None, error: Exception | None = None) -> None:
+        """Report how a message was handled, unless its lease is lost. `error` is what its handler raised."""
         self._drop(work)
         if work.lost:
             return
@@ -155,6 +158,10 @@ class Buffer:
             self._batchers[work.shard].acknowledge(work.leased, may_linger=self._may_linger(work))
             return
         self._batchers[work.shard].nack(work.leased, failure)
+        has_lease = not (self.is_lost(work) or isinstance(error, StaleAttempt))
+        if has_lease and (failure.dead_letter or work.is_last_attempt):
+            cause = failure.reason if error is None else error
+            self._dead_letters.note(work.message, cause, self._cluster.loop.time())
         if work.message.attempt_token and not failure.dead_letter:
             self._failures[work.shard].note(work.leased, work.message.key_hash, self._cluster.loop.time())
 

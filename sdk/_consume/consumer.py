@@ -208,7 +208,7 @@ class Consumer:
             except RunAlone:
                 raise
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
-                self._buffer.settle(work, _nack_for(work.message, error))
+                self._buffer.settle(work, _nack_for(work.message, error), error)
                 self._count("rejected" if isinstance(error, Reject) else "failed")
             else:
                 self._buffer.settle(work, None)

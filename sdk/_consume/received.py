@@ -76,6 +76,7 @@ class Work:
     refundable: bool = False
     """Whether releasing the message refunds its attempt. False while the cluster has a node of the first release."""
     suspect: bool = False
+    is_last_attempt: bool = False
     running: bool = False
     lost: bool = False
     """Whether the message's lease has ended, so that it must be neither handled nor reported."""

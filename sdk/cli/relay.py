@@ -14,6 +14,7 @@ import click
 
 from tallymq._base.formats import duration_text, plain_text
 from tallymq._base.records import check_name
+from tallymq._consume import dead_letter_log
 from tallymq.cli.command import Group, Run, parameters, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, usage_errors
@@ -219,7 +220,8 @@ class _Formatter(logging.Formatter):
         self._database = database
 
     def format(self, record: logging.LogRecord) -> str:
-        if record.exc_info and record.exc_info[1] and record.levelno < logging.ERROR:
+        is_of_attempt = record.levelno < logging.ERROR or record.name == dead_letter_log.log.name
+        if record.exc_info and record.exc_info[1] and is_of_attempt:
             # A failed attempt, not a bug. Its text may quote the message.
             record.msg = f"{record.getMessage()}: {self._describe(record.exc_info[1])}"
             record.args = None

@@ -126,8 +126,9 @@ class Subscription:
         result = state.apply(filters.filtered(state, plain))
         if not isinstance(result, Leased):
             return 0
+        attempts_max = lookup.attempts_max(state.shard.view, options.group, options.topic)
         for run in result.runs:
-            delivery = delivery_of(run, Sliced(state.shard.read(run.reference)), result.ordered_by_key)
+            delivery = delivery_of(run, Sliced(state.shard.read(run.reference)), result.ordered_by_key, attempts_max)
             self._records -= delivery.count
             self._bytes -= len(delivery.records)
             self._replies.send(frames_pb2.SubscribeReply(delivery=delivery_message(delivery)))

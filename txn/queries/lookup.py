@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import growth, key_lock, provisional
-from tallymq.txn.consumption.group import forgotten
+from tallymq.txn.consumption.group import forgotten, on_topic
 from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.consumption.in_flight import entries_at, overlapping, watermark_of, within
 from tallymq.txn.consumption.lease import leased_run, next_due_ms
@@ -56,6 +56,7 @@ from tallymq.txn.queries.nodes import node, nodes, operation, operations, runnin
 from tallymq.txn.queries.transactions import half, halves, in_doubt_total, message, transaction
 
 __all__ = [
+    "attempts_max",
     "browse",
     "check_queues",
     "checks_due",
@@ -152,6 +153,12 @@ def group(view: View, name: str) -> GroupInfo | None:
     """Return a consumer group as this shard knows it."""
     state = reading(view).get(keys.group_key(name), GroupState)
     return None if state is None else _group_info(name, state)
+
+
+def attempts_max(view: View, group: str, topic: str) -> int:
+    """Return how many attempts a group's messages of a topic get, or 0 if the group is unknown."""
+    stored = view.get(keys.group_key(group))
+    return 0 if stored is None else on_topic(decode(stored, GroupState), topic).attempts_max
 
 
 def group_record(view: View, name: str) -> GroupRecord | None:

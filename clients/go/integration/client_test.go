@@ -268,6 +268,31 @@ func TestHandlerThatEndsItsGoroutineFailsTheAttempt(t *testing.T) {
 	equal(t, w.deadLetters(1)[0].Attempts, 3)
 }
 
+func TestLastAttemptIsLoggedAsError(t *testing.T) {
+	w := newWorld(t)
+	client := w.client(tallymq.Config{})
+	id := w.publish(client, "k", "")
+	w.consume(client, tallymq.HandlerOptions{}, func(context.Context, *tallymq.Delivery) error { return errors.New("broken") })
+	w.waitForLog(fmt.Sprintf(`level=ERROR msg="tallymq: a message becomes a dead letter" topic=%s group=%[1]s id=%v `+
+		"attempt=3 error=broken", w.name, id))
+	equal(t, w.countLogs("level=ERROR"), 1)
+}
+
+func TestStormOfRejectionsLogsTenErrors(t *testing.T) {
+	w := newWorld(t)
+	client := w.client(tallymq.Config{})
+	for key := range 12 {
+		w.publish(client, fmt.Sprint(key), "")
+	}
+	stop := w.consume(client, tallymq.HandlerOptions{Workers: 4}, func(context.Context, *tallymq.Delivery) error {
+		return tallymq.Reject(errors.New("broken"))
+	})
+	w.deadLetters(12)
+	stop()
+	equal(t, w.countLogs("becomes a dead letter"), 10)
+	equal(t, w.countLogs("further dead letters are not logged"), 1)
+}
+
 func TestDifferentHandlersAreReported(t *testing.T) {
 	w := newWorld(t)
 	w.consume(w.client(tallymq.Config{}), tallymq.HandlerOptions{}, ignore)

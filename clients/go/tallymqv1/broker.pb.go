@@ -1027,7 +1027,8 @@ type ReceivedMessage struct {
 	// Set if a handler published it uncompressed: a hash of its key and body, as a negative 64-bit decimal. An inbox
 	// stores it in the row of `outbox_id`, and warns if a later copy has another.
 	DerivedHash   string `protobuf:"bytes,23,opt,name=derived_hash,json=derivedHash,proto3" json:"derived_hash,omitempty"`
-	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"` // The cluster that a mirror copied it from; empty if it was published here.
+	LastAttempt   bool   `protobuf:"varint,24,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"` // A Nack makes it a dead letter. A server before 0.6.0 never sets this.
+	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`                              // The cluster that a mirror copied it from; empty if it was published here.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1221,6 +1222,13 @@ func (x *ReceivedMessage) GetDerivedHash() string {
 		return x.DerivedHash
 	}
 	return ""
+}
+
+func (x *ReceivedMessage) GetLastAttempt() bool {
+	if x != nil {
+		return x.LastAttempt
+	}
+	return false
 }
 
 func (x *ReceivedMessage) GetOrigin() string {
@@ -1748,7 +1756,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x0erefund_expired\x18\f \x01(\bR\rrefundExpired\x12'\n" +
 	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\"G\n" +
 	"\fReceiveReply\x127\n" +
-	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\x91\x06\n" +
+	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xb4\x06\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x10\n" +
@@ -1773,7 +1781,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x12first_copy_time_ms\x18\x14 \x01(\x03R\x0ffirstCopyTimeMs\x12\x18\n" +
 	"\asuspect\x18\x15 \x01(\bR\asuspect\x12\x14\n" +
 	"\x05cause\x18\x16 \x01(\tR\x05cause\x12!\n" +
-	"\fderived_hash\x18\x17 \x01(\tR\vderivedHash\x12\x17\n" +
+	"\fderived_hash\x18\x17 \x01(\tR\vderivedHash\x12!\n" +
+	"\flast_attempt\x18\x18 \x01(\bR\vlastAttempt\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +

@@ -3933,6 +3933,9 @@ type Delivery struct {
 	RepairTimeMs int64 `protobuf:"varint,20,opt,name=repair_time_ms,json=repairTimeMs,proto3" json:"repair_time_ms,omitempty"`
 	// In a repair: do not reject such a message, but handle it without sending that.
 	SkipHeld bool `protobuf:"varint,21,opt,name=skip_held,json=skipHeld,proto3" json:"skip_held,omitempty"`
+	// Whether a failure of this attempt makes the messages dead letters, by the group's retry policy at their delivery.
+	// A node before 0.6.0 never sets it.
+	LastAttempt bool `protobuf:"varint,22,opt,name=last_attempt,json=lastAttempt,proto3" json:"last_attempt,omitempty"`
 	// The cluster that a mirror copied these messages from, with their ids; empty if they were published here. No
 	// producer can set it. [name, 0 to 63 bytes]
 	Origin        string `protobuf:"bytes,130,opt,name=origin,proto3" json:"origin,omitempty"`
@@ -4113,6 +4116,13 @@ func (x *Delivery) GetRepairTimeMs() int64 {
 func (x *Delivery) GetSkipHeld() bool {
 	if x != nil {
 		return x.SkipHeld
+	}
+	return false
+}
+
+func (x *Delivery) GetLastAttempt() bool {
+	if x != nil {
+		return x.LastAttempt
 	}
 	return false
 }
@@ -5829,7 +5839,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"openLeases\x12\x1c\n" +
 	"\theartbeat\x18\b \x01(\bR\theartbeat\x12F\n" +
 	"\x10handler_conflict\x18\a \x01(\v2\x1b.tallymq.v1.HandlerConflictR\x0fhandlerConflictB\a\n" +
-	"\x05reply\"\xb0\x05\n" +
+	"\x05reply\"\xd3\x05\n" +
 	"\bDelivery\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\rR\x05queue\x12!\n" +
@@ -5854,7 +5864,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\freplay_epoch\x18\x12 \x01(\x03R\vreplayEpoch\x12\x1a\n" +
 	"\bredriven\x18\x13 \x01(\bR\bredriven\x12$\n" +
 	"\x0erepair_time_ms\x18\x14 \x01(\x03R\frepairTimeMs\x12\x1b\n" +
-	"\tskip_held\x18\x15 \x01(\bR\bskipHeld\x12\x17\n" +
+	"\tskip_held\x18\x15 \x01(\bR\bskipHeld\x12!\n" +
+	"\flast_attempt\x18\x16 \x01(\bR\vlastAttempt\x12\x17\n" +
 	"\x06origin\x18\x82\x01 \x01(\tR\x06origin\"\xb8\x03\n" +
 	"\fFetchRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +

@@ -242,7 +242,8 @@ class Dispatcher:
         self._pause_s = RETRY_S
         if result.runs:
             self._pacing.leased(self._position, result.runs[-1])
-        deliveries = await deliveries_of(self.shard, result.runs, result.ordered_by_key)
+        attempts_max = lookup.attempts_max(self.shard.view, self.group, self.topic) if result.runs else 0
+        deliveries = await deliveries_of(self.shard, result.runs, result.ordered_by_key, attempts_max)
         if not deliveries and result.runs and result.runs[0].suspect:
             await self._count_attempt(result.runs[0], member.options.lease_ms)
         self._is_notified = self._is_notified or len(deliveries) < len(result.runs)
@@ -398,7 +399,9 @@ class Delivery:
                 del self._dispatchers[dispatcher.topic, dispatcher.queue]
 
 
-async def deliveries_of(shard: Shard, runs: Sequence[LeasedRun], ordered_by_key: bool = False) -> list[Delivered]:
+async def deliveries_of(
+    shard: Shard, runs: Sequence[LeasedRun], ordered_by_key: bool = False, attempts_max: int = 0
+) -> list[Delivered]:
     """Read the records of leased ranges. A range with damaged bytes is logged and omitted.
 
     With `ordered_by_key`, later ranges that share a key with an omitted range are omitted too, to keep the key order.
@@ -418,7 +421,7 @@ async def deliveries_of(shard: Shard, runs: Sequence[LeasedRun], ordered_by_key:
                 # Individually decided messages come as many ranges of one batch, which may have megabytes.
                 batch = Sliced(shard.read(run.reference))
                 reference = run.reference
-            deliveries.append(delivery_of(run, batch, ordered_by_key))
+            deliveries.append(delivery_of(run, batch, ordered_by_key, attempts_max))
         except Exception as error:  # One unreadable batch must not hold up the others
             log.error("stored batch cannot be served", shard=shard.number, index=run.reference.index, exc_info=error)
             if ordered_by_key:

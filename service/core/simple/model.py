@@ -116,6 +116,8 @@ class Received(StoredMessage, frozen=True):
     """For `derived_from` in the messages that its handler publishes. Empty without a group."""
     derived_hash: str = ""
     """If a handler published it uncompressed: the hash of its key and body that an inbox compares, in decimal."""
+    last_attempt: bool = False
+    """Whether a nack makes it a dead letter."""
 
 
 class Read(Struct, frozen=True):

@@ -177,6 +177,7 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             priority=record.priority,
             first_copy_time_ms=min(first_copy_ms, delivered.visible_time_ms),
             suspect=delivered.suspect,
+            last_attempt=delivered.last_attempt,
             cause=cause_text(group, second_id or own_id, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )

@@ -124,6 +124,7 @@ class ReceivedMessage(CheckedMessage):
     suspect: bool
     cause: str
     derived_hash: str
+    last_attempt: bool
 
 
 def from_json(messages: Sequence[NewMessage]) -> list[Message]:
@@ -181,10 +182,12 @@ def delivery_headers(message: Received) -> dict[str, str]:
     headers = {
         "Tallymq-" + name.replace("_", "-").title(): _escaped(str(value))
         for name, value in fields_of(message).items()
-        if name not in ("body", "headers", "suspect") and value != ""
+        if name not in ("body", "headers", "suspect", "last_attempt") and value != ""
     }
     if message.suspect:
         headers["Tallymq-Suspect"] = "true"
+    if message.last_attempt:
+        headers["Tallymq-Last-Attempt"] = "true"
     attributes = cloud_events.attributes_of(message)
     for name, value in message.headers.items():
         is_attribute = name.startswith(cloud_events.PREFIX) and attributes.get(name[3:]) == value

@@ -75,9 +75,9 @@ def test_on_nodes_of_release_0_3(go_test, postgres, mariadb, tmp_path):
             node.environment = code
         released.start()
         released.wait_leaders()
-        # Nodes before 0.4.0 do not compare handlers.
+        # Nodes before 0.4.0 do not compare handlers, and those before 0.6.0 do not mark the last attempt.
         go_test(
-            "-test.skip=^TestAlone|^TestPool|^TestDifferentHandlers",
+            "-test.skip=^TestAlone|^TestPool|^TestDifferentHandlers|^TestLastAttempt",
             released.addresses,
             TEST_POSTGRES=f"127.0.0.1:{postgres.port}",
             TEST_MARIADB=mariadb,

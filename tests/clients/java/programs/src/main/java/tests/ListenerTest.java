@@ -13,6 +13,9 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.logging.Level;
+import java.util.logging.LogRecord;
+import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -24,6 +27,7 @@ import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.Delivery;
+import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.Tally;
 import tallymq.spring.TallyListener;
@@ -73,6 +77,9 @@ class ListenerTest {
             if (how.equals("later")) {
                 throw new RetryLaterException("not yet", Duration.ZERO);
             }
+            if (how.equals("reject")) {
+                throw new RejectException("no such account");
+            }
             if (how.equals("conflict") && !hasFailed.getAndSet(true)) {
                 throw new SQLException("could not serialize", "40001");
             }
@@ -90,6 +97,28 @@ class ListenerTest {
             app.send(app.message("conflict"));
             expect(app, "later1", "later2", "conflict1", "conflict1");
         }
+    }
+
+    @Test
+    void tenDeadLettersAMinuteAreLoggedAsErrors() throws Exception {
+        var errors = new LinkedBlockingQueue<LogRecord>();
+        Logger logger = Logger.getLogger("tallymq");
+        logger.setFilter(line -> !line.getLevel().equals(Level.SEVERE) || errors.add(line));
+        try (App app = new App().start(Calls.class, Failing.class)) {
+            app.send(app.message("later"));
+            expect(app, "later1", "later2");
+            for (int sent = 0; sent < 12; sent++) {
+                app.send(app.message("reject"));
+                expect(app, "reject1");
+            }
+        } finally {
+            logger.setFilter(null);
+        }
+        assertThat(errors).hasSize(10).anyMatch(line -> line.getMessage().contains("further dead letters"));
+        assertThat(errors)
+                .filteredOn(line -> line.getThrown() instanceof RetryLaterException)
+                .singleElement()
+                .matches(line -> line.getMessage().contains("attempt 2, which becomes a dead letter"));
     }
 
     @Test

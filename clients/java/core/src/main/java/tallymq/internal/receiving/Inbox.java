@@ -8,7 +8,6 @@ import java.util.Map;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.atomic.AtomicLong;
 import tallymq.RejectException;
-import tallymq.RetryLaterException;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
@@ -59,7 +58,7 @@ final class Inbox {
      * Inserts the inbox rows and locks the key. Returns false for a duplicate.
      *
      * @param snapshotExpiry when horizons that this transaction reads are too old for other transactions
-     * @throws RetryLaterException if the delivery is stale
+     * @throws StaleDeliveryException if the delivery is stale
      * @throws RejectException if the message's row may have been pruned
      */
     boolean claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
@@ -72,7 +71,7 @@ final class Inbox {
             return false;
         }
         if (message.raw().getFencingToken() != 0 && !lockKey(sql, message)) {
-            throw new RetryLaterException("The group has handled a later delivery of this key.", Duration.ofSeconds(1));
+            throw new StaleDeliveryException();
         }
         Cached cached = horizons;
         if (cached.expiry().hasPassed()) {

@@ -1,6 +1,5 @@
 package tallymq.internal.receiving;
 
-import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.List;
 import java.util.concurrent.ExecutorService;
@@ -8,8 +7,6 @@ import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
-import tallymq.RejectException;
-import tallymq.RetryLaterException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Listener;
@@ -29,6 +26,7 @@ final class Workers {
     private final ExecutorService threads;
     private final Backlog backlog;
     private final Leases leases;
+    private final FailureLog failures;
     private final String activity;
     private @Nullable Future<?> renewals;
 
@@ -41,6 +39,7 @@ final class Workers {
         this.threads = Threads.daemons(options.topic(), options.concurrency());
         this.backlog = new Backlog(options.concurrency());
         this.leases = new Leases(broker, options.lease(), problems);
+        this.failures = new FailureLog(options.group());
         this.activity = "Handling " + options.name();
     }
 
@@ -147,20 +146,9 @@ final class Workers {
         problems.clear(activity);
         if (outcome instanceof Outcome.Failed failed) {
             leases.fail(message, failed.error());
-            log(message, failed.error());
+            failures.log(message, failed.error());
         } else {
             leases.acknowledge(message);
-        }
-    }
-
-    private void log(Received message, Throwable error) {
-        String subject = "The group " + options.group();
-        if (error instanceof RejectException) {
-            Problems.LOG.log(Level.WARNING, subject + " has rejected " + message + ": " + error.getMessage());
-        } else if (error instanceof RetryLaterException) {
-            Problems.LOG.log(Level.INFO, subject + " has postponed " + message + ": " + error.getMessage());
-        } else {
-            Problems.LOG.log(Level.WARNING, subject + " has failed on " + message, error);
         }
     }
 }
