@@ -110,7 +110,7 @@ def test_requeueing_uses_attempts_and_closing_does_not(connect, tally):
 
 
 @pytest.mark.parametrize("body", [b"\xff", [], {"properties": {}, "body": "", "headers": {}}], ids=str)
-def test_a_foreign_message_becomes_a_dead_letter(connect, tally, body):
+def test_a_foreign_message_becomes_a_dead_letter(connect, tally, caplog, body):
     app, connection = connect()
     take = consume(connection)
     tally.publish("celery.celery", body)
@@ -118,6 +118,7 @@ def test_a_foreign_message_becomes_a_dead_letter(connect, tally, body):
     assert take().headers["id"] == sent.id
     (letter,) = wait_for("a dead letter", lambda: tally.admin.list_dead_letters("celery", "celery.celery"))
     assert "not a message of Celery" in letter.reason
+    assert f"becomes a dead letter of group celery after attempt 1: {letter.reason}" in caplog.text
 
 
 def test_the_prefetch_count_limits_all_queues_together(connect):

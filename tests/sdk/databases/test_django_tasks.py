@@ -158,11 +158,13 @@ def test_a_failed_attempt_is_retried_and_atomic_undoes_it(shop: Shop, atomic: bo
     assert (shop.balance(), len(shop.jobs.calls)) == (1_000 - 100 * runs, runs)
 
 
-def test_a_failed_task_is_a_dead_letter_and_only_a_redrive_runs_it_again(shop: Shop) -> None:
+def test_a_failed_task_is_a_dead_letter_and_only_a_redrive_runs_it_again(shop: Shop, caplog) -> None:
     result = shop.jobs.take.enqueue(failures=3)
     shop.work(ATOMIC=True, ATTEMPTS=2)
     assert (shop.advance(7, result), result.attempts, shop.reasons()) == (["FAILED"], 2, ["builtins.LookupError"])
     assert "not yet" in result.errors[-1].traceback
+    (logged,) = [each for each in caplog.records if each.name == "tallymq.dead_letters"]
+    assert isinstance(logged.exc_info[1].__context__, LookupError)
     shop.tally.admin.reset_group(GROUP, TOPIC, to="earliest")
     assert (shop.advance(7, result), result.attempts) == (["FAILED"], 2)
     shop.tally.admin.redrive_dead_letters(GROUP, TOPIC)

@@ -39,7 +39,7 @@ def test_a_declined_step_has_no_effect_and_the_earlier_ones_are_compensated_in_r
     ("error", "reason"),
     [(KeyError("x"), "KeyError: 'x'"), (Reject("bad"), "bad"), (RetryLater(1, "busy"), "RetryLater: busy")],
 )
-def test_a_dead_lettered_action_is_declined_and_its_redrive_does_nothing(world, error, reason):
+def test_a_dead_lettered_action_is_declined_and_its_redrive_does_nothing(world, caplog, error, reason):
     world.errors = {"b": error}
     world.declare(step("a"), step("b"))
     world.serve("a", "a.undo")
@@ -49,6 +49,8 @@ def test_a_dead_lettered_action_is_declined_and_its_redrive_does_nothing(world, 
     assert world.ends == (["failed"] if isinstance(error, Reject) else [])
     world.settle(2)
     assert [letter.reason for letter in world.place.dead_letters("b", "stock")] == [reason]
+    (logged,) = [each.exc_info[1] for each in caplog.records if each.levelname == "ERROR"]
+    assert error in (logged, logged.__cause__)
     world.errors.clear()
     world.redrive("b")
     assert (world.effects, world.ends, world.finished[0].reason) == (["a", "a.undo"], ["failed"], reason)

@@ -338,6 +338,8 @@ def test_bad_messages_become_dead_letters_and_good_ones_wait_for_a_missing_table
         wait_for("the dead letters", lambda: tally.admin.describe_group(topic).dead_letters == 2)
         reasons = {each.reason for each in tally.admin.list_dead_letters(topic, topic)}
         assert reasons == {"missing field amount", "wrong row count: 0, expected 1"}
+        # A reason may quote the message, so the log has only the kind of error.
+        assert (tmp_path / "log").read_text().count(f"dead letter of group {topic} after attempt 1: Reject\n") == 2
         shop.do("INSERT INTO wallet VALUES ('c', 0)", "ALTER TABLE wallet RENAME TO away")
         tally.admin.redrive_dead_letters(topic, topic, reason="row count")
         wait_for("the message to wait", lambda: "wait: NotReady" in (tmp_path / "log").read_text())
