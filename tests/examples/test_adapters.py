@@ -107,7 +107,7 @@ def test_a_transfer_arrives(
 
 def test_every_example_is_run() -> None:
     others = {"typed_bodies", "devices", "filters", "operate", "orders", "pull", "publish_once", "sagas", "traced"}
-    assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others}
+    assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others, "periodic"}
 
 
 @pytest.mark.long
