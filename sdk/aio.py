@@ -22,6 +22,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
+from tallymq._runtime.health import CLOSED, NOT_STARTED
 from tallymq._runtime.immediate import warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
@@ -29,7 +30,7 @@ from tallymq._runtime.sending import Savepoint, UnitOfWork
 from tallymq._runtime.signals import on_sigterm
 from tallymq.exceptions import ClosedError, ConfigurationError, ForkedHandleError
 from tallymq.receiving import AsyncReceiver
-from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
+from tallymq.types import Body, Duration, Encoder, Health, MessageOptions, Receipt, SubscribeOptions, Tls
 
 if TYPE_CHECKING:
     from tallymq.admin import AsyncAdmin
@@ -410,6 +411,20 @@ class AsyncTally(Registry):
                 await end.wait()
         finally:
             await self.close()
+
+    def health(self) -> Health:
+        """Return the state of the client and its consumers, for a probe. It does no I/O, and works in any thread.
+
+        Raises:
+            ForkedHandleError: The client was used before a fork.
+
+        Example:
+            status = 200 if tally.health().is_live else 503
+        """
+        self._check_process()
+        if self._runtime is not None:
+            return self._runtime.health()
+        return CLOSED if self._closed else NOT_STARTED
 
     async def close(self) -> None:
         """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.

@@ -25,7 +25,7 @@ from tallymq._runtime.registry import Registry
 from tallymq._runtime.sending import Savepoint, UnitOfWork
 from tallymq._runtime.signals import is_cancelled, on_sigterm
 from tallymq.receiving import Receiver
-from tallymq.types import Body, Duration, Encoder, MessageOptions, Receipt, SubscribeOptions, Tls
+from tallymq.types import Body, Duration, Encoder, Health, MessageOptions, Receipt, SubscribeOptions, Tls
 
 if TYPE_CHECKING:
     from tallymq.admin import Admin
@@ -460,6 +460,14 @@ class Tally(Registry):
                 pass
             finally:
                 self.close()
+
+    def health(self) -> Health:
+        """Return the state of the client and its consumers, for a probe. It does no I/O, and works in any thread.
+
+        Example:
+            status = 200 if tally.health().is_live else 503
+        """
+        return self._host.health()
 
     def close(self) -> None:
         """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.

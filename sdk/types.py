@@ -91,6 +91,28 @@ Way = DeliveryPath
 
 
 @dataclass(frozen=True, slots=True)
+class Health:
+    """The state of a client that consumes, from `Tally.health`.
+
+    Attributes:
+        is_live: False if only a restart helps: the client is closed, or a consumer has lost a worker. An outage of the
+            broker or the database leaves it True.
+        problems: What keeps the client from working now. The texts quote no error and no message.
+
+    Example:
+        status = 200 if tally.health().is_live else 503
+    """
+
+    is_live: bool
+    problems: tuple[str, ...] = ()
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the client has started and has no problems."""
+        return not self.problems
+
+
+@dataclass(frozen=True, slots=True)
 class Receipt:
     """Confirms that a majority has a message on stable storage.
 

@@ -7,9 +7,23 @@ import contextlib
 import socket
 from collections.abc import Callable, Mapping, Sequence
 
+from tallymq.exceptions import ConfigurationError
+
 REQUEST_S = 5.0
 REQUEST_BYTES_MAX = 16 * 1024
 CONNECTIONS_MAX = 32
+
+
+def listen(address: str) -> socket.socket:
+    """Listen on the address of --listen-http. Raises ValueError if it is malformed, and ConfigurationError."""
+    host, _, port = address.rpartition(":")
+    if not (host and port.isdecimal() and 0 < int(port) < 65_536):
+        raise ValueError("--listen-http is HOST:PORT, such as 127.0.0.1:7074.")
+    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
+    try:
+        return socket.create_server((host.strip("[]"), int(port)), family=family)
+    except OSError as error:
+        raise ConfigurationError(f"Cannot listen on {address}: {error.strerror}.") from None
 
 
 def page_of(metrics: Mapping[str, tuple[str, str]], labels: Mapping[str, str], values: Sequence[float]) -> str:
@@ -29,11 +43,16 @@ class MetricsServer:
     """A minimal HTTP server.
 
     `page` returns the metrics in Prometheus's text format. `problem` returns why the command is unhealthy, or "".
+    `readiness_problem` does the same for /ready, if the command has that page.
     """
 
-    def __init__(self, page: Callable[[], str], problem: Callable[[], str]) -> None:
+    def __init__(
+        self, page: Callable[[], str], problem: Callable[[], str], readiness_problem: Callable[[], str] | None = None
+    ) -> None:
         self._page = page
-        self._problem = problem
+        self._probes = {"/health": problem}
+        if readiness_problem is not None:
+            self._probes["/ready"] = readiness_problem
         self._connections = 0
 
     async def start(self, listener: socket.socket) -> asyncio.Server:
@@ -58,7 +77,8 @@ class MetricsServer:
     def _reply(self, request: bytes) -> tuple[str, str]:
         if request.startswith((b"GET /metrics ", b"GET /metrics?")):
             return "200 OK", self._page()
-        if request.startswith(b"GET /health "):
-            problem = self._problem()
-            return ("503 Service Unavailable", f"{problem}\n") if problem else ("200 OK", "ok\n")
-        return "404 Not Found", "There are only GET /metrics and GET /health.\n"
+        for path, probe in self._probes.items():
+            if request.startswith(f"GET {path} ".encode()):
+                problem = probe()
+                return ("503 Service Unavailable", f"{problem}\n") if problem else ("200 OK", "ok\n")
+        return "404 Not Found", f"There are only GET /metrics and GET {' and '.join(self._probes)}.\n"

@@ -47,6 +47,7 @@ class BroadcastBuffer:
         self.held: dict[Leased, Work] = {}
         self.work_queue = WorkQueue(by_key=spec.ordered == "key")
         self.is_flushed = True
+        self.is_paused = False
         self._has_backlog = False
         self._credit = Credit(self.prefetch, lambda: 0)
         self._held_bytes = 0

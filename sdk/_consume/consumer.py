@@ -25,7 +25,7 @@ from tallymq._consume.received import Work
 from tallymq._db.tables import probe
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import StaleAttempt
-from tallymq.types import Message, Reject, RetryLater
+from tallymq.types import Health, Message, Reject, RetryLater
 
 log = logging.getLogger("tallymq")
 
@@ -81,6 +81,21 @@ class Consumer:
     def is_settled(self) -> bool:
         """Whether the consumer has asked for all the messages that it has room for."""
         return self._buffer.subscription.is_settled and (self._busy == 0 or bool(self._buffer.held))
+
+    def health(self) -> Health:
+        """Return the consumer's health. Thread-safe."""
+        has_lost_worker = any(task.done() for task in self._tasks) and not self._closing
+        subscription = self._buffer.subscription
+        symptoms = {
+            "has lost a worker": has_lost_worker,
+            "cannot reach the broker": not (subscription.is_paused or subscription.reaches_leaders()),
+            "cannot commit its transactions": self._outage.is_ongoing,
+            # A restart would free these threads, but an outage may be what they wait for. So the consumer stays live.
+            "has all its workers stuck in timed-out calls": all(worker.is_stuck for worker in self._workers),
+        }
+        name = f"The consumer of {self._spec.topic}, group {self._spec.group or '(broadcast)'},"
+        problems = tuple(f"{name} {symptom}." for symptom, applies in symptoms.items() if applies)
+        return Health(is_live=not has_lost_worker, problems=problems)
 
     def is_busy(self) -> bool:
         """Return whether another message would have to wait."""

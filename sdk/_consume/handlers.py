@@ -182,9 +182,14 @@ class Worker:
         """How many deadlocks and serialization failures this worker's transactions have met."""
         return 0 if self._inbox is None else self._inbox.conflicts
 
+    @property
+    def is_stuck(self) -> bool:
+        """Whether so many threads hang in timed-out calls that the worker begins no further call."""
+        return len(self._abandoned) >= ABANDONED_THREADS_MAX
+
     async def wait_for_thread(self) -> None:
         """Wait until fewer than ABANDONED_THREADS_MAX threads hang in calls that timed out."""
-        if len(self._abandoned) >= ABANDONED_THREADS_MAX:
+        if self.is_stuck:
             log.warning(
                 "%d threads of %s hang in timed-out calls; waiting for one to end", len(self._abandoned), self._name
             )

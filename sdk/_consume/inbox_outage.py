@@ -64,6 +64,7 @@ class InboxOutage:
     def __init__(self, spec: ConsumerSpec) -> None:
         self._spec = spec
         self._waiting = 0
+        self._pausing = 0
         self._warn_time = 0.0
         self._closing = asyncio.Event()
         self._losses: dict[str, int] = {}
@@ -72,6 +73,11 @@ class InboxOutage:
     def close(self) -> None:
         """End all waits."""
         self._closing.set()
+
+    @property
+    def is_ongoing(self) -> bool:
+        """Whether a worker waits for the database, or backs off before it runs its transaction again."""
+        return self._waiting > 0 or self._pausing > 0
 
     def is_suspect(self, message: Message) -> bool:
         """Return whether a message must run alone, because it may be what breaks the connections."""
@@ -128,9 +134,13 @@ class InboxOutage:
                 self._losses.pop(message.id, None)
 
     async def _pause(self, retries: int, is_lost: Callable[[], bool]) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(backoff_s(retries, PAUSE_S_MIN, PAUSE_S_MAX)):
-                await self._closing.wait()
+        self._pausing += 1
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(backoff_s(retries, PAUSE_S_MIN, PAUSE_S_MAX)):
+                    await self._closing.wait()
+        finally:
+            self._pausing -= 1
         if self._closing.is_set() or is_lost():
             raise HandlingCancelled
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
-from tallymq.types import Message
+from tallymq.types import Health, Message
 
 if TYPE_CHECKING:
     from tallymq._db.checker import Checker
@@ -41,6 +41,9 @@ class Consuming(Protocol):
     @property
     def is_settled(self) -> bool:
         """Whether it has asked for all the messages that it has room for."""
+
+    def health(self) -> Health:
+        """Return its health. Thread-safe."""
 
     async def start(self, deadline: float) -> None:
         """Begin to receive, by `deadline` (loop time)."""

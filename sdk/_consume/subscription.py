@@ -99,6 +99,11 @@ class Subscription:
         """Whether every grant was sent."""
         return not any(credit.is_due for credit in self._streams)
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether the streams are closed on purpose."""
+        return not self._resumed.is_set()
+
     def reaches_leaders(self) -> bool:
         """Return whether a stream is open to the leader of each of the topic's queues, as far as the routes know."""
         routes = self._cluster.routes

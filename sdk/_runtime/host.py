@@ -16,9 +16,11 @@ from tallymq._base.mailbox import Mailbox
 from tallymq._base.tasks import end_tasks
 from tallymq._base.threads import are_greenlets
 from tallymq._runtime.flows import EngineCall
+from tallymq._runtime.health import CLOSED, NOT_STARTED
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq.exceptions import ClosedError, ConfigurationError
+from tallymq.types import Health
 
 if TYPE_CHECKING:
     from tallymq._base.gevent import GreenletLoop
@@ -59,6 +61,13 @@ class Host:
         """Run a coroutine on the engine's loop and return its result. Raises ConfigurationError on that loop itself."""
         runtime = self.runtime()
         return runtime.cluster.mailbox.call(work(runtime))
+
+    def health(self) -> Health:
+        """Return the client's health, without opening the runtime."""
+        notice_fork()
+        if (runtime := self._runtime) is not None:
+            return runtime.health()
+        return CLOSED if self._closed else NOT_STARTED
 
     def serve(self, call: EngineCall) -> object:
         """Execute an engine call that a flow has yielded on the caller's thread."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -34,6 +35,7 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
 from tallymq._pruning.upkeep import Upkeep
+from tallymq._runtime.health import CLOSED, CLOSING, NO_SESSION, NOT_STARTED, combined, health_server
 from tallymq._runtime.renaming import refuse_renamed
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._transactions.checks import CheckFunction, Checks
@@ -44,6 +46,7 @@ from tallymq._transactions.sessions import Sessions
 from tallymq._transport.access import ClusterAccess
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError, Unavailable
 from tallymq.proto.admin_pb2 import CreateTopicRequest
+from tallymq.types import Health
 
 Result = TypeVar("Result")
 
@@ -139,6 +142,8 @@ class Runtime:
         self._started: dict[int, Consuming] = {}
         self._pullers: set[Puller] = set()
         self._has_claims = False
+        self._has_started = False
+        self._health_server: asyncio.Server | None = None
         self._closing: asyncio.Task[None] | None = None
         self.cluster.channels.watch(self._is_settled)
 
@@ -207,6 +212,23 @@ class Runtime:
                 self._started[number] = consumer
                 if spec.source is not None and self._closing is None:
                     self._upkeep.add(spec.source, spec.group, spec.topic)
+        self._has_started = True
+
+    def health(self) -> Health:
+        """Return the client's health, without I/O. Thread-safe."""
+        if self._closing is not None:
+            return CLOSED if self._closing.done() else CLOSING
+        consumers = list(self._started.values())
+        parts = [consumer.health() for consumer in consumers]
+        if not self._has_started or len(consumers) < len(self._registry.consumers):
+            parts.append(NOT_STARTED)
+        if self._sessions is not None and not self._sessions.is_open:
+            parts.append(NO_SESSION)
+        return combined(parts)
+
+    async def serve_health(self, listener: socket.socket) -> None:
+        """Answer probes until the client has closed. They share the engine's loop, so a blocked loop fails them."""
+        self._health_server = await health_server(self.health).start(listener)
 
     async def pull(self, spec: PullSpec) -> Puller:
         """Start the engine's side of one receive(). Raises TallyError."""
@@ -392,6 +414,8 @@ class Runtime:
                 await asyncio.gather(*(each.close() for each in checkers))
         await self.engine.close()
         await self.cluster.close()
+        if self._health_server is not None:
+            self._health_server.close()
         self._executor.shutdown(wait=False, cancel_futures=True)
         self._for_functions.shutdown(wait=False, cancel_futures=True)
         self._reading.shutdown(wait=False, cancel_futures=True)

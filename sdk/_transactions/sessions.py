@@ -50,6 +50,11 @@ class Sessions:
         """Close the sessions."""
         await self._per_node.close()
 
+    @property
+    def is_open(self) -> bool:
+        """Whether some node has a session with this client."""
+        return bool(self._opened)
+
     async def wait_until_open(self) -> None:
         """Wait until at least one node has accepted a session. Raises TallyError if the credential is rejected."""
         self._rejection = None

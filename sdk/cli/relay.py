@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import logging
 import os
-import socket
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -18,6 +17,7 @@ from tallymq._consume import dead_letter_log
 from tallymq.cli.command import Group, Run, parameters, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, usage_errors
+from tallymq.cli.listening import listening
 from tallymq.cli.printer import Column
 from tallymq.cli.worker import LOG_FORMAT
 from tallymq.databases.schema import IDS_MAX
@@ -194,21 +194,6 @@ def _opened(urls: Sequence[str], group: str = "", **table: Any) -> Iterator[tupl
         if group:
             check_name(group, "Producer group")
         yield Database(url), table_of(**table)
-
-
-@contextmanager
-def listening(address: str) -> Iterator[socket.socket | None]:
-    """Listen on the address of --listen-http, if one is given."""
-    host, _, port = address.rpartition(":")
-    if address and not (host and port.isdecimal() and 0 < int(port) < 65_536):
-        raise click.UsageError("--listen-http is HOST:PORT, such as 127.0.0.1:7074.")
-    family = socket.AF_INET6 if host.startswith("[") else socket.AF_INET
-    try:
-        listener = socket.create_server((host.strip("[]"), int(port)), family=family) if address else nullcontext()
-    except OSError as error:
-        raise Failure(Exit.USAGE, f"Cannot listen on {address}: {error.strerror}.") from None
-    with listener as opened:
-        yield opened
 
 
 class _Formatter(logging.Formatter):

@@ -16,8 +16,9 @@ from tallymq._base.formats import time_text
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, usage_errors
+from tallymq.cli.listening import listening
 from tallymq.cli.printer import Column
-from tallymq.cli.relay import URL_VARIABLE, listening, url_argument
+from tallymq.cli.relay import URL_VARIABLE, url_argument
 
 if TYPE_CHECKING:
     from tallymq.relay.database import Database

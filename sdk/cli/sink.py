@@ -12,7 +12,8 @@ import click
 
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.failure import usage_errors
-from tallymq.cli.relay import URL_VARIABLE, listen_option, listening, logging_to_stderr, url_argument
+from tallymq.cli.listening import listening
+from tallymq.cli.relay import URL_VARIABLE, listen_option, logging_to_stderr, url_argument
 from tallymq.cli.values import duration, valid_text
 
 

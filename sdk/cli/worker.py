@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Sequence
+import socket
+import time
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -13,9 +15,12 @@ import click
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
+from tallymq.cli.listening import listening
 
 if TYPE_CHECKING:
     from tallymq._runtime.registry import Registry
+    from tallymq.aio import AsyncTally
+    from tallymq.client import Tally
 
 LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
 
@@ -25,19 +30,21 @@ LOG_FORMAT = "%(asctime)s %(levelname)s %(name)s: %(message)s"
     examples=(
         "tallymq worker bank.consumers:tally",
         "tallymq worker consumers.py --topic transfers",
-        "tallymq worker bank:create_client",
+        "tallymq worker bank:create_client --listen-http 127.0.0.1:7074",
     ),
 )
 @click.argument("target")
 @click.option("--topic", "topics", multiple=True, help="Run only the consumers of this topic; may be repeated.")
 @click.option("--group", "groups", multiple=True, help="Run only the consumers of this group; may be repeated.")
+@click.option("--listen-http", default="", metavar="HOST:PORT", help="Serve /health, /ready and /metrics there.")
 @pass_run
-def worker(run: Run, target: str, topics: Sequence[str], groups: Sequence[str]) -> None:
+def worker(run: Run, target: str, topics: Sequence[str], groups: Sequence[str], listen_http: str) -> None:
     """Run the consumers of your Python program until SIGTERM or Ctrl-C.
 
     TARGET is MODULE:NAME or FILE.py:NAME, where NAME (by default `tally`) is a Tally, an AsyncTally, or a function that
     returns one. Modules are looked up in the current directory first. The client connects as its own arguments say.
-    At the end, running handlers get its shutdown_timeout_s to finish.
+    At the end, running handlers get its shutdown_timeout_s to finish. With --listen-http, a worker that starts during
+    an outage waits for the broker instead of exiting.
     """
     # The other commands start faster without the SDK.
     import asyncio
@@ -63,13 +70,39 @@ def worker(run: Run, target: str, topics: Sequence[str], groups: Sequence[str]) 
         logging.basicConfig(format=LOG_FORMAT)
         for spec in client.consumers:
             run.printer.say(f"{spec.topic}: group {spec.group}, {spec.concurrency} at once")
-        with suppress(KeyboardInterrupt):
+        with listening(listen_http) as listener, suppress(KeyboardInterrupt):
             if isinstance(client, Tally):
-                client.run()
+                _run_blocking(client, listener, run.printer.say)
             else:
-                runner.run(client.run())
+                runner.run(_run_async(client, listener, run.printer.say))
     finally:
         runner.close()
+
+
+def _run_blocking(client: Tally, listener: socket.socket | None, say: Callable[[str], None]) -> None:
+    from tallymq._base import flows
+    from tallymq._runtime.startup import wait_for_broker
+
+    with client:
+        if listener is not None:
+            client._host.run(lambda runtime: runtime.serve_health(listener))
+        if listener is None or flows.run(wait_for_broker(client.admin.list_groups, time.sleep, say)):
+            client.run()
+
+
+async def _run_async(client: AsyncTally, listener: socket.socket | None, say: Callable[[str], None]) -> None:
+    import asyncio
+
+    from tallymq._base import flows
+    from tallymq._runtime.startup import wait_for_broker
+
+    try:
+        if listener is not None:
+            await (await client._opened()).serve_health(listener)
+        if listener is None or await flows.run_async(wait_for_broker(client.admin.list_groups, asyncio.sleep, say)):
+            await client.run()
+    finally:
+        await client.close()
 
 
 def _select(client: Registry, target: str, topics: Sequence[str], groups: Sequence[str]) -> None:

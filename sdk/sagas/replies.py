@@ -14,6 +14,7 @@ from tallymq._produce.engine import Engine
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE
 from tallymq.sagas.protocol import Reply
+from tallymq.types import Health
 
 log = logging.getLogger("tallymq")
 
@@ -59,6 +60,11 @@ class Replies:
         """See `Consuming`."""
         consumer = self._consumer
         return consumer is None or consumer.is_settled
+
+    def health(self) -> Health:
+        """See `Consuming`. A process that leaves the replies to others is healthy."""
+        consumer = self._consumer
+        return Health(is_live=True) if consumer is None else consumer.health()
 
     async def start(self, deadline: float) -> None:
         """See `Consuming`."""

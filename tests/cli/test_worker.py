@@ -97,6 +97,7 @@ def test_the_client_is_found_and_run(bare, target):
         ("shop:nothing", "is None, not a Tally"),
         ("shop:idle", "no consumers"),
         ("shop:make_async --group h", "No consumer matches h.\n  hint: It has: t (group g)."),
+        ("shop:make_async --listen-http 7074", "--listen-http is HOST:PORT"),
         ("shop:make --server a:1", "--server does not apply"),
     ],
 )

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from typing import Any
 
 from django.apps import apps
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.utils.module_loading import autodiscover_modules
 
-from tallymq._runtime.signals import on_sigterm
+from tallymq._base import flows
+from tallymq._base.metrics_server import listen
+from tallymq._runtime.startup import wait_for_broker
 from tallymq.client import Tally
 from tallymq.django.client import tally
 from tallymq.django.tasks.topics import create_topic
-from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable
-
-PROBE_S = 2.0
+from tallymq.exceptions import TallyError
 
 
 class Command(BaseCommand):
@@ -26,7 +27,7 @@ class Command(BaseCommand):
     help = "Run the consumers that the apps register in their consumers.py, and the tasks, until SIGTERM or Ctrl-C."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Add the options that select consumers."""
+        """Add the command's options."""
         parser.add_argument(
             "--topic", action="append", default=[], help="only consumers of this topic; may be repeated"
         )
@@ -34,6 +35,7 @@ class Command(BaseCommand):
             "--group", action="append", default=[], help="only consumers of this group; may be repeated"
         )
         parser.add_argument("--queue", action="append", default=[], help="only tasks of this queue; may be repeated")
+        parser.add_argument("--listen-http", metavar="HOST:PORT", help="serve /health, /ready and /metrics there")
 
     def handle(self, *_arguments: Any, **options: Any) -> None:  # noqa: ANN401 - Django's own
         """Run the consumers. On SIGTERM, running handlers get SHUTDOWN_TIMEOUT_S to finish."""
@@ -51,7 +53,9 @@ class Command(BaseCommand):
             ]
             if not client.consumers:
                 raise CommandError("No consumer is registered: put @consumer functions into an app's consumers.py.")
-            if not self._wait_for_broker(client):
+            if address := options.get("listen_http"):
+                _serve_health(client, address)
+            if not flows.run(wait_for_broker(client.admin.list_groups, time.sleep, self.stderr.write)):
                 return
             for spec in client.consumers:
                 if spec.topic in task_topics:
@@ -62,21 +66,14 @@ class Command(BaseCommand):
         except TallyError as error:
             raise CommandError(str(error)) from error
 
-    def _wait_for_broker(self, client: Tally) -> bool:
-        """Wait until the broker answers. Return False after SIGTERM or Ctrl-C."""
-        stop, reported = threading.Event(), ""
-        with on_sigterm(stop.set), suppress(KeyboardInterrupt):
-            while not stop.is_set():
-                try:
-                    with suppress(Refused):
-                        client.admin.list_groups(timeout_s=PROBE_S)
-                    return not stop.is_set()
-                except (Unavailable, OutcomeUnknown) as error:
-                    if error.message != reported:
-                        self.stderr.write(f"Waiting for the broker: {error.message}")
-                    reported = error.message
-                    stop.wait(PROBE_S / 4)
-        return False
+
+def _serve_health(client: Tally, address: str) -> None:
+    """Answer probes until the client closes, which closes the port too."""
+    try:
+        listener = listen(address)
+    except ValueError as error:
+        raise CommandError(str(error)) from None
+    client._host.run(lambda runtime: runtime.serve_health(listener))
 
 
 @contextmanager

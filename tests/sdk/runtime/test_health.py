@@ -1,0 +1,164 @@
+"""A worker's health, as a method and on a port. An outage fails readiness, and never liveness."""
+
+import asyncio
+import http.client
+import os
+import sqlite3
+import subprocess
+import sys
+import threading
+from contextlib import ExitStack, closing
+
+import pytest
+
+from tallymq import AsyncTally, Health, Step, Tally
+from tallymq._consume.handlers import ABANDONED_THREADS_MAX
+from tests.support.nodes import Cluster
+from tests.support.ports import free_port
+from tests.support.waiting import DEADLINE_S, until, wait_for
+
+NOT_STARTED = Health(True, ("The client has not started.",))
+CLOSED = Health(False, ("The client is closed.",))
+PROGRAM = """
+import os
+from tallymq import AsyncTally, Tally
+
+blocking = Tally(os.environ["TALLY"])
+on_loop = AsyncTally(os.environ["TALLY"])
+for client in (blocking, on_loop):
+    client.declare_topic("jobs")
+    client.consumer("jobs", group="g")(repr)
+"""
+MANAGE = """
+import os, django
+from django.conf import settings
+from django.core.management import execute_from_command_line
+
+settings.configure(
+    INSTALLED_APPS=["tallymq.django"],
+    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "db"}},
+    TALLYMQ={"URL": os.environ["TALLY"]},
+)
+django.setup()
+from tallymq.django import consumer, tally
+
+tally().declare_topic("jobs")
+consumer("jobs", group="g", inbox=False)(repr)
+execute_from_command_line()
+"""
+
+
+def wait_for_problem(tally, text):
+    wait_for(text, lambda: any(text in problem for problem in tally.health().problems))
+    assert tally.health().is_live
+
+
+def wait_until_ready(tally):
+    wait_for("readiness", lambda: tally.health().is_ready)
+
+
+def test_a_client_stays_live_through_an_outage_of_the_broker(place, path):
+    with Tally(place.url, service="bank", database=f"sqlite:///{path}") as tally:
+        tally.migrate()
+        tally.consumer("jobs", inbox=False)(repr)
+        tally.consumer("news", broadcast=True)(repr)
+        tally.saga("transfer", [Step("credits", group="other")])
+        assert tally.health() == NOT_STARTED
+        tally.start()
+        wait_until_ready(tally)
+        with place.unreachable():
+            wait_for_problem(tally, "The consumer of jobs, group bank, cannot reach the broker.")
+            wait_for_problem(tally, "to answer checks")
+        wait_until_ready(tally)
+    assert tally.health() == CLOSED
+
+
+def test_a_client_is_not_ready_while_messages_wait_for_the_database(place, path):
+    with Tally(place.url, inbox=f"sqlite:///{path}") as tally, closing(sqlite3.connect(path)) as db:
+        tally.consumer("jobs", group="g")(lambda message, db: None)
+        tally.start()
+        db.execute("ALTER TABLE tallymq_inbox RENAME TO elsewhere")
+        tally.publish("jobs", "x")
+        wait_for_problem(tally, "cannot commit")
+        db.execute("ALTER TABLE elsewhere RENAME TO tallymq_inbox")
+        wait_until_ready(tally)
+
+
+def test_a_client_is_not_ready_while_its_workers_are_stuck(place):
+    freed = threading.Event()
+    with Tally(place.url) as tally:
+        tally.consumer("jobs", group="g", concurrency=1, handler_timeout_s=0.01)(lambda message: freed.wait(DEADLINE_S))
+        for _ in range(ABANDONED_THREADS_MAX):
+            tally.publish("jobs", "x")
+        tally.start()
+        wait_for_problem(tally, "stuck")
+        freed.set()
+        wait_until_ready(tally)
+
+
+async def test_a_client_whose_worker_was_cancelled_is_not_live(place):
+    tally = AsyncTally(place.url)
+
+    @tally.consumer("jobs", group="g")
+    async def cancel_worker(_message):
+        asyncio.current_task().cancel()
+
+    assert tally.health() == NOT_STARTED
+    async with tally:
+        await tally.start()
+        await until(lambda: tally.health().is_ready)
+        await tally.publish("jobs", "x")
+        await until(lambda: not tally.health().is_live)
+        assert tally.health().problems == ("The consumer of jobs, group g, has lost a worker.",)
+    assert tally.health() == CLOSED
+
+
+def get(port, page):
+    """Return a page's status and text. The status is 0 while the port is closed."""
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)) as connection:
+        try:
+            connection.request("GET", page)
+        except ConnectionRefusedError:
+            return 0, ""
+        reply = connection.getresponse()
+        return reply.status, reply.read().decode()
+
+
+@pytest.mark.long
+def test_the_worker_commands_stay_live_before_the_broker_starts_and_after_it_dies(tmp_path):
+    (tmp_path / "jobs.py").write_text(PROGRAM)
+    (tmp_path / "manage.py").write_text(MANAGE)
+    commands = {
+        free_port(): "-m tallymq.cli worker jobs:blocking",
+        free_port(): "-m tallymq.cli worker jobs:on_loop",
+        free_port(): "manage.py tallymq_worker",
+    }
+
+    def expect(status, text):
+        for port in commands:
+            wait_for(text, lambda port=port: text in get(port, "/ready")[1])
+            assert get(port, "/ready")[0] == status
+            assert get(port, "/health") == (200, "ok\n")
+            assert get(port, "/metrics")[1].endswith(f"tallymq_worker_up{{}} {int(status == 200)}\n")
+
+    with Cluster.create(tmp_path / "node", node_count=1) as cluster, ExitStack() as stack:
+        workers = []
+        for port, command in commands.items():
+            words = [sys.executable, *command.split(), "--listen-http", f"127.0.0.1:{port}"]
+            environment = os.environ | {"TALLY": cluster.url}
+            worker = subprocess.Popen(words, cwd=tmp_path, env=environment, stderr=subprocess.PIPE, text=True)
+            workers.append(stack.enter_context(worker))
+            stack.callback(worker.kill)
+        for worker in workers:
+            assert any("Waiting for the broker" in line for line in worker.stderr)
+        expect(503, "has not started")
+        cluster.start()
+        expect(200, "ok\n")
+        cluster.nodes[0].kill()
+        expect(503, "cannot reach the broker")
+        cluster.start()
+        expect(200, "ok\n")
+        for worker in workers:
+            worker.terminate()
+            assert "Traceback" not in worker.communicate(timeout=DEADLINE_S)[1]
+            assert worker.returncode == 0
