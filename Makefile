@@ -320,7 +320,7 @@ bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.jso
 
 clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
-	rm -rf clients/java/{.,core,starter}/target tests/clients/java/programs/target tests/proto/java/target
+	rm -rf clients/java/{.,core,starter}/target tests/clients/java/*/target tests/proto/java/target
 	rm -rf examples/go/bank examples/java/target examples/spring/target examples/node/{node_modules,dist,*/generated} tests/examples/schema_tools/node_modules
 	rm -rf tests/rocketmq/java/target tests/rocketmq/remoting/*/target tests/rocketmq/node/node_modules benchmarks/rocketmq/*/target
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +

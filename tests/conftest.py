@@ -30,7 +30,7 @@ ROOT = Path(__file__).resolve().parents[1]
 PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
 # Created by `make oldest-drivers`. On PYTHONPATH it hides the drivers of .venv.
 OLDEST_DRIVERS = ROOT / "build" / "oldest-drivers"
-RELEASES = ("f879a525", "8beba8fb", "bcb76b45", "38abd7c9", "58f98589")
+RELEASES = ("f879a525", "8beba8fb", "bcb76b45", "38abd7c9", "58f98589", "dcf80cd9")
 FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
 SAMPLE_SEED = os.environ.get("SAMPLE_SEED", "0")

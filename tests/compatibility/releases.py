@@ -19,6 +19,7 @@ PROGRAM_S = 300
 VERSION_0_2 = "bcb76b45"
 VERSION_0_3 = "38abd7c9"
 VERSION_0_4 = "58f98589"
+VERSION_0_5 = "dcf80cd9"
 
 
 def recordings(pattern: str) -> list[Path]:

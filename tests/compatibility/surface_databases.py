@@ -6,6 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 from tallymq import Decline, Step, Tally
+from tests.compatibility.cli import succeeds
 from tests.compatibility.surface_observed import NotingCli, metrics, read
 from tests.support.ports import free_port
 from tests.support.programs import listening
@@ -61,6 +62,7 @@ def _sagas(cli: NotingCli, db: sqlite3.Connection, url: str) -> None:
 def _inbox(cli: NotingCli, db: sqlite3.Connection, url: str) -> None:
     cli.note("message trace k --topic reserve --inbox", url)
     cli.note("inbox prune --keep 1d --dry-run", url)
+    cli.note("inbox prune --keep 30d --all-tables", url, until=succeeds)
     db.execute("DELETE FROM tallymq_inbox WHERE topic = 'reserve'")
     cli.note("reconcile store reserve --inbox", url)
     cli.note("reconcile store reserve --repair --inbox", url)

@@ -46,6 +46,7 @@ def features(folder: Path, source: str) -> dict:
             cli.note("mirror create copy --topic orders --group following --from", source)
             _topics_and_groups(cli)
             _dead_letters(cli)
+            _purges(cli)
             _tenants(cli)
             found = _webhooks(cli, endpoint, folder)
             found |= http_api(node.metrics_port)
@@ -62,6 +63,7 @@ def features(folder: Path, source: str) -> dict:
 def _offline(cli: NotingCli, folder: Path) -> None:
     cli.note("cluster init a.example b.example c.example --out", folder / "init")
     cli.note("plan --reference --rate 1000 --disk 1TiB")
+    cli.note("plan --reference --rate 1000 --clients 500")
     for line in ("context add test", "context use test", "context list", "context remove test"):
         cli.note(line)
 
@@ -102,6 +104,16 @@ def _dead_letters(cli: NotingCli) -> None:
     cli.note("dead-letter redrive strict jobs --dry-run --skip-overtaken")
     cli.note("dead-letter redrive strict jobs --yes --id", first)
     cli.note("dead-letter delete strict jobs --yes")
+
+
+def _purges(cli: NotingCli) -> None:
+    cli.run("topic create flood --queues 1")
+    cli.note("group create early --topic flood")
+    cli.run("message publish flood now")
+    cli.run("message publish flood later --delay 1h")
+    for options in ("--dry-run", "--yes", "--delayed --yes"):
+        cli.note(f"topic purge flood {options}")
+    cli.note("cluster erase --yes", until=succeeds)
 
 
 def _tenants(cli: NotingCli) -> None:

@@ -54,6 +54,8 @@ def _produce(http: Http) -> None:
     http.note("POST transactions/{}/commit", None, half["transaction_id"])
     half = http.note("POST transactions", {"producer_group": "web", "messages": messages})
     http.note("POST transactions/{}/rollback", None, half["transaction_id"])
+    half = http.note("POST topics/web/transactions?producer_group=web&key=g&database={}", {}, "1" * 32)
+    http.api.call(f"POST transactions/{half['transaction_id']}/rollback")
 
 
 def _consume(http: Http) -> None:
@@ -68,3 +70,4 @@ def _consume(http: Http) -> None:
     http.note("POST topics/web/read", {"start_at_earliest": True, "wait_ms": 60_000})
     (message,) = http.note(f"{receive}&refund_expired=true&decompress=true")["messages"]
     http.note("POST release", {"receipts": [message["receipt"]]})
+    http.note("POST topics/web/messages?key=f&keys=order-1&derived_from={}:1", {}, message["cause"])

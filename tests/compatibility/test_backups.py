@@ -24,7 +24,7 @@ def test_a_recorded_backup_is_restored(tmp_path, name):
             assert [message.body for message in found] == [b"one", b"two", b"three"]
 
 
-@pytest.mark.long
+@pytest.mark.soak
 @pytest.mark.needs_release
 def test_0_4_reads_the_backup_that_the_current_client_takes_of_its_node(tmp_path):
     released = export(VERSION_0_4, tmp_path / "release")

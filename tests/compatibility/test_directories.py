@@ -11,7 +11,7 @@ from tests.compatibility import archives, time_steps
 from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
 from tests.compatibility.directories import PHASES, lasting_state, momentary_state
-from tests.compatibility.releases import PROGRAM_S, VERSION_0_3, VERSION_0_4, cases, is_since, recording_id, recordings
+from tests.compatibility.releases import PROGRAM_S, VERSION_0_3, VERSION_0_4, cases, is_since
 from tests.compatibility.wire import Wire, leased_range
 from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
@@ -147,7 +147,7 @@ def test_a_recorded_high_mark_reveals_that_the_end_of_the_log_is_lost(archive, t
     assert "had been synced up to byte" in node.log.read_text()
 
 
-@pytest.mark.parametrize("archive", recordings("*.tar.xz"), ids=recording_id)
+@pytest.mark.parametrize("archive", cases("*.tar.xz", in_ci=LATEST_RELEASE))
 def test_recordings_are_small_and_hold_no_keys_or_paths(archive):
     assert archive.stat().st_size < 100_000
     with tarfile.open(archive) as tar:

@@ -1,16 +1,15 @@
-"""What a release has written can be erased, but only once no node can go back to that release."""
+"""What 0.4.0 has written can be erased, but only once no node can go back to that release."""
 
 import pytest
 
 from tests.compatibility.cli import Cli
-from tests.compatibility.releases import export
+from tests.compatibility.releases import VERSION_0_4, export
 from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS
-from tests.conftest import LATEST_RELEASE
 from tests.support.mixed_topics import files_with, publish_together
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.needs_release]
+pytestmark = [pytest.mark.soak, pytest.mark.needs_release]
 
 SECRET = b"<secret>"
 
@@ -23,7 +22,7 @@ def switch(node, code):
 
 
 def test_a_node_that_has_compacted_can_go_back_until_all_are_upgraded_and_then_erases(tmp_path):
-    released = export(LATEST_RELEASE, tmp_path / "release")
+    released = export(VERSION_0_4, tmp_path / "release")
     settings = {**SETTINGS, "shards": 1, "log_kept_bytes": 0, "flush_interval_ms": 200}
     with Cluster.create(tmp_path / "cluster", 3, settings) as cluster:
         first, *others = cluster.nodes

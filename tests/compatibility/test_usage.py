@@ -7,14 +7,15 @@ import pytest
 
 from tests.compatibility import archives
 from tests.compatibility.internals import CountUsage, Put, is_counted, keys, open_source
-from tests.compatibility.releases import recording_id, recordings
+from tests.compatibility.releases import cases
+from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.reference_counts import wrong_usage
 from tests.support.view import Shard
 
-ARCHIVES = [*recordings("one-node.data.tar.xz"), *recordings("features.tar.xz")]
+ARCHIVES = [*cases("one-node.data.tar.xz", in_ci=FIRST_RELEASE), *cases("features.tar.xz", in_ci=LATEST_RELEASE)]
 
 
-@pytest.mark.parametrize("archive", ARCHIVES, ids=recording_id)
+@pytest.mark.parametrize("archive", ARCHIVES)
 def test_a_releases_state_is_counted_exactly(archive, tmp_path):
     (node,) = archives.unpack(archive, tmp_path)[0].nodes
     identity, counters = json.loads((node.data / "node.json").read_text()), set()

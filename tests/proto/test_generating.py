@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.releases import soak_unless
 from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.proto.generating import FILES, PROTO, go_module, go_plugins
 from tests.support import toolchains
@@ -74,7 +75,9 @@ def check_against(release: str, current: Path, folder: Path) -> None:
 
 
 @pytest.mark.needs_release
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize(
+    "release", [pytest.param(each, marks=soak_unless(each == LATEST_RELEASE)) for each in RELEASES]
+)
 def test_buf_finds_no_breaking_change_since_a_release(release, tmp_path):
     check_against(release, PROTO, tmp_path / "released")
 
