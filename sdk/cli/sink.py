@@ -132,7 +132,7 @@ def sink(
             logging_to_stderr(database, "tallymq.sink", logged_cause),
         ):
             logging.getLogger("psycopg").addFilter(_is_informative)
-            log_risks(handler)
+            log_risks(handler, reading)
             client.consumer(topic, group=group, ordered="key", lease_s=lease / 1000, **options)(handler.apply)
             run_sink(client, database, handler, listener)
 

@@ -14,7 +14,9 @@ from tallymq.sink.values import Parameter
 
 
 def risks(parameters: Sequence[Parameter], options: ValueOptions, session: Session) -> Iterator[str]:
-    """Yield a line for the log about each risk, unless the user has chosen a reading."""
+    """Yield a line for the log about each risk that the options leave open."""
+    if any(each.selects_zone for each in parameters):
+        yield from _session_zone_risks(options, session)
     if options.reading:
         return
     if not options.zone and not session.is_utc:
@@ -28,22 +30,29 @@ def risks(parameters: Sequence[Parameter], options: ValueOptions, session: Sessi
                 f"The server's zone is {session.zone_name}. For {', '.join(sorted(names))}, "
                 f"{ambiguity.described(session)}. {CHOOSE}"
             )
-    zone = str(options.zone or "UTC")
-    if any(each.selects_zone for each in parameters) and zone != ("UTC" if session.is_utc else session.zone_name):
-        if options.zone:
-            yield (
-                f"Casts, functions and defaults use --time-zone {zone}, as in 0.4.0; in 0.3.0 they used the server's "
-                f"zone, {session.zone_name}. {CHOOSE}"
-            )
-        else:
-            yield (
-                f"Casts, functions and defaults use the server's zone, {session.zone_name}, as in 0.3.0; in 0.4.0 "
-                "these statements ran in UTC. To run them in UTC, pass --time-zone UTC. Any --reading ends this message"
-            )
     if session.dialect == "mysql":
         modes = text(session.execute("SELECT CONCAT(',', @@global.sql_mode)")).split(",")
         if found := ", ".join(each for each in MYSQL_VALUE_MODES if each in modes):
             yield f"The sink turns the server's SQL mode {found} off, as in 0.4.0; in 0.3.0 it applied. {CHOOSE}"
+
+
+def _session_zone_risks(options: ValueOptions, session: Session) -> Iterator[str]:
+    """Yield the risk of statements that 0.4.0 ran in --time-zone or UTC, and 0.3.0 in the server's zone."""
+    zone = str(options.zone or "UTC")
+    if options.reading == "0.3" or zone == ("UTC" if session.is_utc else session.zone_name):
+        return
+    if not options.zone:
+        # In 0.5.0, --reading 0.4 kept the server's zone. Changing that would shift the times that its sinks store.
+        yield (
+            f"Casts, defaults and functions such as now() use the server's zone, {session.zone_name}, as in 0.3.0 and "
+            "0.5.0; in 0.4.0 these statements ran in UTC. --reading 0.4 does not restore that zone. To run them in "
+            "UTC, pass --time-zone UTC"
+        )
+    elif not options.reading:
+        yield (
+            f"Casts, functions and defaults use --time-zone {zone}, as in 0.4.0; in 0.3.0 they used the server's "
+            f"zone, {session.zone_name}. {CHOOSE}"
+        )
 
 
 def _ambiguity(parameter: Parameter, session: Session) -> Ambiguity | None:

@@ -56,10 +56,12 @@ def _problem(database: Database, sink: Sink, identity: SinkIdentity) -> str:
     return ""
 
 
-def log_risks(sink: Sink) -> None:
-    """Log where the user should choose a reading. Raises ConfigurationError if an option names an unused field."""
+def log_risks(sink: Sink, reading: str | None) -> None:
+    """Log where releases store different things. Raises ConfigurationError if an option names an unused field."""
+    # A sink with a chosen reading may be right as it is, and must not set off alerts.
+    level = logging.WARNING if reading else logging.ERROR
     for risk in sink.review():
-        log.error("%s", risk)
+        log.log(level, "%s", risk)
 
 
 def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.socket | None) -> None:

@@ -5,6 +5,7 @@ from datetime import date
 import pytest
 
 from tallymq import Reject
+from tallymq.sink.running import log_risks
 from tests.sdk.sink.databases import databases, on, running  # noqa: F401 - a fixture
 
 
@@ -25,6 +26,29 @@ def test_a_cast_leaves_defaults_in_the_zone_of_the_server(db, options, day):
         assert ["--time-zone UTC" in each for each in sink.sink.review()] == ([] if options else [True])
     rows = db.ask("SELECT c, abs(extract(epoch FROM made - localtimestamp)) < 1800 FROM t ORDER BY c")
     assert rows == [(date(2031, 3, 9), True), (date(2031, 7, day), True)]
+
+
+@on("postgresql")
+@pytest.mark.parametrize(
+    ("value", "reading", "zone", "used_zone", "levels"),
+    [
+        (":c::timestamptz::date", None, None, "America/New_York", ["ERROR"]),
+        (":c::timestamptz::date", "0.4", None, "America/New_York", ["WARNING"]),
+        (":c::timestamptz::date", "0.4", "UTC", "UTC", []),
+        (":c::timestamptz::date", "0.3", None, "America/New_York", []),
+        (":c", "0.4", None, "America/New_York", []),
+    ],
+)
+def test_the_zone_of_now_is_reported_unless_the_chosen_release_used_it(
+    db, value, reading, zone, used_zone, levels, caplog
+):
+    db.do("CREATE TABLE t (c date, zone text DEFAULT current_setting('timezone'))")
+    with running(db, f"INSERT INTO t VALUES ({value})", reading=reading, zone=zone) as sink:
+        log_risks(sink.sink, reading)
+        sink.apply('{"c": "2031-07-01T12:00Z"}')
+    assert db.ask("SELECT zone FROM t") == [(used_zone,)]
+    assert [each.levelname for each in caplog.records] == levels
+    assert all("--time-zone UTC" in each for each in caplog.messages)
 
 
 @on("postgresql")
