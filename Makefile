@@ -5,9 +5,14 @@ SHELL := bash
 MAKEFLAGS += --no-builtin-rules
 .DEFAULT_GOAL := help
 
-PYTHON ?= python3
+# A node needs rocksdict, which has wheels only for these versions, and none for free-threaded builds.
+PYTHON_VERSIONS := 3.11 3.12 3.13 3.14
+# .venv gets the first of these that is supported. PYTHON=path chooses one.
+PYTHONS := $(or $(PYTHON),python3 $(addprefix python,$(PYTHON_VERSIONS)))
+PYTHON312 ?= python3.12
+PYTHON313 ?= python3.13
 PYTHON314 ?= python3.14
-# Needs Python 3.12 or newer, so only build/python314 has it. constraints.txt pins the Django of .venv.
+# Needs Python 3.12 or newer, so only build/python3* have it. constraints.txt pins the Django of .venv.
 DJANGO_LATEST := 6.1.4
 BIN := .venv/bin
 # Tests mostly wait, so several worker processes share a core. TEST_PROCESSES=n overrides their number.
@@ -32,7 +37,7 @@ export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
 	soak-chaos soak-product static-checks conventions long-python314 soak-python314 catalogue \
-	oldest-drivers
+	oldest-drivers python312 python313 long-guard312 long-guard313
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -44,12 +49,21 @@ build/sources.txt: FORCE
 	@new=$@.$$$$; find $(PACKAGES) -type f -not -path '*/__pycache__/*' | LC_ALL=C sort > $$new; \
 	cmp -s $$new $@ && rm $$new || mv $$new $@
 
+# A free-threaded build has a version such as 3.14t.
+IS_SUPPORTED := -c 'import sys; sys.exit("%d.%d" % sys.version_info[:2] + sys.abiflags not in sys.argv)' \
+	$(PYTHON_VERSIONS) 2>/dev/null
+NEEDS_PYTHON := A TallyMQ node needs Python $(firstword $(PYTHON_VERSIONS)) to $(lastword $(PYTHON_VERSIONS)), not free-threaded.
+CHECK_VENV := $(BIN)/python $(IS_SUPPORTED) \
+	|| { echo "$(NEEDS_PYTHON) .venv has another Python: remove .venv, then run make again." >&2; exit 1; }
+
 .venv/bin/pip:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null \
-		|| { echo "TallyMQ needs Python 3.11 or newer; choose one with: make PYTHON=python3.11 ..." >&2; exit 1; }
-	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "$(PYTHON) lacks the venv module:" \
-		"install it (Debian, Ubuntu: apt-get install python3-venv), then run make again." >&2; exit 1; }
-	@$(PYTHON) -m venv .venv
+	@problem="$(NEEDS_PYTHON) Tried: $(PYTHONS). Install one, or name it with: make PYTHON=/path/to/python ..."; \
+	for python in $(PYTHONS); do \
+		"$$python" $(IS_SUPPORTED) || continue; \
+		"$$python" -c 'import ensurepip, venv' 2>/dev/null && exec "$$python" -m venv .venv; \
+		problem="$$python lacks the venv module: install it (Debian, Ubuntu: apt-get install $${python##*/}-venv)."; \
+	done; \
+	echo "$$problem" >&2; exit 1
 	@$(BIN)/pip install --quiet --upgrade pip  # The pip bundled with Python 3.11 takes twice as long.
 
 # Source distributions expect their own folder on the path; --use-pep517 makes every pip build them the same way.
@@ -58,14 +72,16 @@ INSTALL := PYTHONSAFEPATH= $(BIN)/pip install -qq --use-pep517 --constraint cons
 	--config-settings editable_mode=strict --editable
 
 .venv/installed: pyproject.toml constraints.txt build/sources.txt | .venv/bin/pip
+	@$(CHECK_VENV)
 	@echo "Installing TallyMQ and its development tools into .venv (once; a minute or two)"
 	@$(INSTALL) '.[dev]' --no-compile  # Compiled when used: most of the tools' files never are.
-	@for link in $(wildcard build/python314/lib/*/site-packages/__editable__.tallymq-*.pth); do \
+	@for link in $(wildcard build/python3*/lib/*/site-packages/__editable__.tallymq-*.pth); do \
 		cp .venv/lib/*/site-packages/__editable__.tallymq-*.pth $$link; done
 	@touch $@
 
 # Without the development tools, which take most of the time.
 .venv/runs: pyproject.toml constraints.txt build/sources.txt | .venv/bin/pip
+	@$(CHECK_VENV)
 	@echo "Installing TallyMQ into .venv (once; about a minute)"
 	@$(INSTALL) '.[server]'
 	@touch $@
@@ -87,15 +103,16 @@ SDK_TEST_TOOLS := grpcio-status hypothesis opentelemetry-sdk psutil psycopg-pool
 	pytest-xdist standardwebhooks
 SDK_SOAK_TOOLS := Flask-SQLAlchemy freezegun gevent gunicorn ipykernel mypy mysqlclient nbclient pyuwsgi \
 	$(addprefix opentelemetry-instrumentation-,asyncpg mysqlclient psycopg psycopg2 pymysql sqlalchemy sqlite3)
-INSTALL314 := PYTHONSAFEPATH= $(BIN)/pip --python build/python314/bin/python install -qq --no-compile \
-	--constraint build/python314/constraints.txt
+install_into = PYTHONSAFEPATH= $(BIN)/pip --python build/$(1)/bin/python install -qq --no-compile \
+	--constraint build/$(1)/constraints.txt
 
-# The environment shares the development install's links. Their folder is named after the version, so each install
-# into .venv updates the path. Run this again after a change to the dependencies.
-python314: .venv/installed ## Create build/python314 for the tests on Python 3.14 (PYTHON314=path)
-	@$(PYTHON314) -m venv --clear --without-pip build/python314
-	@sed 's/^Django==.*/Django==$(DJANGO_LATEST)/' constraints.txt > build/python314/constraints.txt
-	@$(INSTALL314) --config-settings editable_mode=strict --editable '.[$(SDK_EXTRAS)]' $(SDK_TEST_TOOLS)
+# These environments share the development install's links, so create one at a time. The links' folder is named after
+# the version, so each install into .venv updates the path. Run this again after a change to the dependencies.
+python314: ## Create build/python314 for the tests on Python 3.14 (PYTHON314=path); likewise python312 and python313
+python312 python313 python314: python%: .venv/installed
+	@$(PYTHON$*) -m venv --clear --without-pip build/$@
+	@sed 's/^Django==.*/Django==$(DJANGO_LATEST)/' constraints.txt > build/$@/constraints.txt
+	@$(call install_into,$@) --config-settings editable_mode=strict --editable '.[$(SDK_EXTRAS)]' $(SDK_TEST_TOOLS)
 
 oldest-drivers: build/oldest-drivers ## Install the oldest drivers that the extras allow (needs what mysqlclient needs)
 
@@ -156,7 +173,7 @@ long: .venv/installed ## The other tests of CI: real clusters, databases and fau
 ifdef ARGS
 	@$(PYTEST) -m 'long and not soak' -rA $(ARGS)
 else
-	@$(call run_parts,long,tests python314 faults simulator)
+	@$(call run_parts,long,tests guard312 guard313 python314 faults simulator)
 endif
 
 long-tests: .venv/installed
@@ -164,10 +181,17 @@ long-tests: .venv/installed
 
 # Like a test with a `needs_...` mark, a part is skipped without its environment, except in CI.
 PYTEST314 := build/python314/bin/python -m pytest
-NEEDS314 = [ -e build/python314/bin/python ] || { echo 'Skipped: needs `make python314`'; exit $${TALLYMQ_NO_SKIPS:-0}; }
+needs = [ -e build/$(1)/bin/python ] || { echo 'Skipped: needs `make $(1)`'; exit $${TALLYMQ_NO_SKIPS:-0}; }
+
+# The guard depends on CPython's structures and on sqlite3, which differ in each version.
+GUARD_FILES = $(sort $(wildcard $(patsubst %,tests/sdk/databases/test_%.py, \
+	*guard* process_wide_changes slips *savepoints rolled_back_*)))
+
+long-guard312 long-guard313: long-guard%: .venv/installed
+	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python -m pytest -m 'not long and not soak' $(GUARD_FILES)
 
 long-python314: .venv/installed
-	@$(NEEDS314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
+	@$(call needs,python314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=oldest or released)
@@ -192,7 +216,7 @@ soak-tests: .venv/installed
 
 # The oldest drivers are compiled for the Python of .venv.
 soak-python314: .venv/installed
-	@$(NEEDS314); $(INSTALL314) $(SDK_SOAK_TOOLS); \
+	@$(call needs,python314); $(call install_into,python314) $(SDK_SOAK_TOOLS); \
 	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql and not needs_oldest_drivers' tests/sdk \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
