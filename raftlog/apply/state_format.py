@@ -16,6 +16,7 @@ in every later format without change, so no data is migrated.
 - 12: the jumps of a shard's time (version 14), which an older version would count towards retention.
 - 13: gaps between the log's segments, sparse copies and provisional cursors (version 15). An older version would take
   the first two for damage, and the cursors for positions.
+- 14: runs of purged ids (version 16), whose timer an older version does not know.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """
@@ -33,6 +34,7 @@ from tallymq.txn.model.types import (
     MACHINE_VERSION_13,
     MACHINE_VERSION_14,
     MACHINE_VERSION_15,
+    MACHINE_VERSION_16,
 )
 
 STATE_FORMAT = 7
@@ -42,7 +44,8 @@ ACCOUNTING_FORMAT = 10
 SHIPMENTS_FORMAT = 11
 JUMPS_FORMAT = 12
 SPARSE_LOG_FORMAT = 13
-STATE_FORMAT_MAX = SPARSE_LOG_FORMAT
+PURGED_RUNS_FORMAT = 14
+STATE_FORMAT_MAX = PURGED_RUNS_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT = struct.Struct("<I")
@@ -61,6 +64,8 @@ def format_of(store: Store) -> int:
 
 def format_for(machine_version: int) -> int:
     """Return the format that a store needs once one of its shards has recorded this state machine version."""
+    if machine_version >= MACHINE_VERSION_16:
+        return PURGED_RUNS_FORMAT
     if machine_version >= MACHINE_VERSION_15:
         return SPARSE_LOG_FORMAT
     if machine_version >= MACHINE_VERSION_14:

@@ -1,7 +1,8 @@
-"""Puts state machine versions 14 and 15 in force on each shard, each as soon as all nodes support it.
+"""Puts state machine versions 14 to 16 in force on each shard, each as soon as all nodes support it.
 
-Neither version can wait for its first command, because a node may be down by then. With 14, a new leader records the
-step of the shard's time. With 15, delayed messages get the publication times that a later purge needs.
+None of them can wait for its first command, because a node may be down by then. With 14, a new leader records the
+step of the shard's time. With 15, delayed messages get the publication times that a later purge needs. With 16,
+that purge frees their index entries.
 """
 
 from __future__ import annotations
@@ -13,9 +14,10 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.service.core.survey import ask_each
 from tallymq.service.core.upgrade import enable_version
-from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15
+from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15, MACHINE_VERSION_16
 
 RETRY_MS = 1_000
+NEWEST_FIRST = (MACHINE_VERSION_16, MACHINE_VERSION_15, MACHINE_VERSION_14)
 
 log = structlog.get_logger("tallymq.service.controllers.versions")
 
@@ -36,7 +38,7 @@ class Versions:
 
     async def _raise_version(self, shard: Shard) -> bool:
         """Return whether the shard now has the latest version. Raises Refused."""
-        if await enable_version(self._cluster, shard, MACHINE_VERSION_15):
-            return True
-        await enable_version(self._cluster, shard, MACHINE_VERSION_14)
+        for version in NEWEST_FIRST:
+            if await enable_version(self._cluster, shard, version):
+                return version == NEWEST_FIRST[0]
         return False

@@ -4,12 +4,15 @@ from random import Random
 
 import pytest
 
+from tallymq.txn.messages import cancellation, delayed_index
 from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
-from tallymq.txn.model.outcomes import Rejection
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.outcomes import Cancelled, Rejection
 from tallymq.txn.model.types import QueueGrew
 from tallymq.txn.queries import lookup, purges, resets
 from tallymq.txn.queries.delayed import with_size
+from tallymq.txn.queries.stored import cancelled
 from tests.support.reference_counts import count_all, wrong_usage
 
 
@@ -142,6 +145,45 @@ def test_delayed_messages_are_purged_by_when_they_were_published(one_queue):
     queue.now_ms += 1_000
     queue.do(c.Expire(100))
     assert (queue.info.next_offset, queue.info.delayed) == (4, 0)
+
+
+def id_records(queue):
+    return [len(stored(queue, prefix)) for prefix in (keys.DELAYED_IDS, keys.PURGED_IDS, keys.PURGED_BY_QUEUE)]
+
+
+@pytest.mark.parametrize(("version", "records"), [(15, [50, 0, 0]), (16, [1, 2, 2])])
+def test_purged_delayed_messages_count_as_cancelled_for_a_day(one_queue, version, records):
+    queue = one_queue(version=version)
+    queue.publish(*range(50), delay_ms=500)
+    ids = [key[1:] for key, _ in stored(queue, keys.DELAYED_IDS)]
+    repeated = Cancelled("t", queue.now_ms + 500, repeated=True)
+    queue.do(c.CancelDelayed(ids[20]))
+    queue.now_ms += 1
+    assert purge_delayed(queue) == 49
+    assert id_records(queue) == records
+
+    queue.now_ms += delayed_index.KEPT_MS - 1
+    queue.do(c.Expire(100))
+    assert queue.do(c.CancelDelayed(ids.pop(20))) is Rejection.UNKNOWN_DELAYED_MESSAGE, "it is in neither run"
+    assert {queue.do(c.CancelDelayed(each)) for each in ids} == {repeated}
+    assert {cancellation.topic_of(reading(queue.view), each) for each in ids} == {"t"}
+    assert all(cancelled(queue.view, each) for each in ids)
+
+    queue.now_ms += 1
+    for _ in range(3):
+        queue.do(c.Expire(1))
+    assert id_records(queue) == [0, 0, 0]
+    assert not stored(queue, keys.TIMERS)
+
+
+def test_the_ids_of_purged_messages_are_deleted_with_their_queue(one_queue):
+    queue = one_queue()
+    for _ in range(3):
+        queue.publish(1, 2, delay_ms=500)
+    assert purge_delayed(queue) == 6
+    assert any(queue.do(c.DropQueue("t", 1, 0, 1)).complete for _ in range(10))
+    assert id_records(queue) == [0, 0, 0]
+    assert {keys.timer_parts(key)[1] for key, _ in stored(queue, keys.TIMERS)} == {keys.Timer.FRAME}
 
 
 def test_a_delayed_transaction_that_was_in_doubt_at_the_preview_stays(one_queue):

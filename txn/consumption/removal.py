@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from tallymq.txn.consumption.in_flight import delete_range
-from tallymq.txn.messages import delayed_index, usage
+from tallymq.txn.messages import delayed_index, purged_ids, usage
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.mirror import MirrorPosition
@@ -77,6 +77,7 @@ OF_GROUP = (IN_FLIGHT, DEAD_LETTERS, KEY_LOCKS)
 OF_QUEUE = (
     IN_FLIGHT,
     Kind(keys.DELAYED, DelayedState, _delayed),
+    Kind(keys.PURGED_BY_QUEUE, Mark, lambda draft, key, _: purged_ids.remove(draft, key)),
     Kind(keys.HOLD_QUEUES, HoldState, _plain),
     Kind(keys.HELD, HeldState, _held),
     Kind(keys.CURSORS, CursorState, _plain),

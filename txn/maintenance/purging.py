@@ -131,7 +131,7 @@ def purge_delayed(draft: Draft, command: PurgeDelayed) -> Purged | Rejection:
     page = delayed_page(draft, command)
     if page.selected:
         for key, state in page.selected:
-            queue = cancellation.cancel_records(draft, queue, key, state, bits.unpack(state.selected))
+            queue = cancellation.purge(draft, queue, key, state)
         known = queue.purges or NO_PURGES
         newest_ms = max(known.published_ms, *[state.published_ms or draft.stamped_ms for _, state in page.selected])
         purges = replace(known, time_ms=draft.stamped_ms, delayed=known.delayed + page.messages, published_ms=newest_ms)

@@ -110,7 +110,7 @@ def postpone(draft: Draft, key: bytes) -> bool:
     if timer == keys.Timer.DELAYED:
         later_ms = _delayed_until_ms(draft, due_ms, rest)
         timer, rest = keys.Timer.POSTPONED, key
-    elif timer in (keys.Timer.HALF, keys.Timer.FORGET_DELAYED_IDS):
+    elif timer in (keys.Timer.HALF, keys.Timer.FORGET_DELAYED_IDS, keys.Timer.FORGET_PURGED_IDS):
         later_ms = jumps.postponed_ms(draft, due_ms)
     else:
         return False

@@ -11,7 +11,7 @@ from tallymq.txn.consumption import offsets, reset
 from tallymq.txn.consumption.in_flight import delete_range
 from tallymq.txn.consumption.retry import LEASE_ENDED, refund, retry_or_dead_letter
 from tallymq.txn.maintenance import time_steps
-from tallymq.txn.messages import coordinator, delayed, delayed_index, frame, hold_queue, transaction
+from tallymq.txn.messages import coordinator, delayed, delayed_index, frame, hold_queue, purged_ids, transaction
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.draft import Draft
@@ -54,6 +54,8 @@ def _fire(draft: Draft, key: bytes, limit: int) -> int:
         return _end_range(draft, due_ms, rest)
     if timer == keys.Timer.RESET:
         return reset.resume(draft, rest, limit)
+    if timer == keys.Timer.FORGET_PURGED_IDS:
+        return purged_ids.forget(draft, due_ms, rest, limit)
     if timer == keys.Timer.RESCHEDULE:
         time_steps.reschedule(draft, rest)
         return limit

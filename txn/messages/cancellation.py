@@ -7,18 +7,19 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.messages import delayed_index, queue, usage
+from tallymq.txn.messages import delayed_index, purged_ids, queue, usage
 from tallymq.txn.messages.delayed import recounted
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.commands import CancelDelayed
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Cancelled, Rejection
 from tallymq.txn.model.state import DelayedId, DelayedState, FrameBatch, FrameState, HalfState, QueueState
+from tallymq.txn.model.types import MACHINE_VERSION_16
 
 
 def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
     """Remove a delayed message. The proposer must first wait until `delayed_index.is_complete` is true."""
-    entry = draft.get(keys.DELAYED_IDS + command.message_id, DelayedId)
+    entry = indexed(draft, command.message_id)
     if entry is None:
         return _why_not_delayed(draft, command.message_id)
     if entry.cancelled:
@@ -32,8 +33,13 @@ def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
         return Rejection.ALREADY_VISIBLE
     delayed, record = found
     key = keys.delayed_key(entry.queue_id, entry.due_ms, entry.index, entry.batch)
-    draft.put(keys.queue_key(entry.topic, number), cancel_records(draft, state, key, delayed, 1 << record))
+    draft.put(keys.queue_key(entry.topic, number), _cancel_records(draft, state, key, delayed, 1 << record))
     return Cancelled(entry.topic, entry.due_ms, repeated=False)
+
+
+def indexed(draft: Draft, message_id: bytes) -> DelayedId | None:
+    """Return the index entry of a message that is delayed, or was delivered, cancelled or purged within a day."""
+    return draft.get(keys.DELAYED_IDS + message_id, DelayedId) or purged_ids.find(draft, message_id)
 
 
 def waiting(draft: Draft, message_id: bytes) -> tuple[DelayedState, int] | None:
@@ -50,7 +56,7 @@ def waiting(draft: Draft, message_id: bytes) -> tuple[DelayedState, int] | None:
 
 def topic_of(draft: Draft, message_id: bytes) -> str:
     """Return the topic of a message, or "" if neither the index nor a deduplication record knows the message."""
-    known = draft.get(keys.DELAYED_IDS + message_id, DelayedId) or _batch_of(draft, message_id)
+    known = indexed(draft, message_id) or _batch_of(draft, message_id)
     return "" if known is None else known.topic
 
 
@@ -61,8 +67,24 @@ def queue_of(draft: Draft, message_id: bytes) -> int:
     return keys.queue_number_of(entry.queue_id)
 
 
-def cancel_records(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState, records: int) -> QueueState:
-    """Cancel one record or all records of the DelayedState at `key`. Return its queue, which the caller must store."""
+def purge(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState) -> QueueState:
+    """Cancel all records of the DelayedState at `key`. Return its queue, which the caller must store."""
+    records = bits.unpack(delayed.selected)
+    if draft.machine_version() < MACHINE_VERSION_16:
+        return _cancel_records(draft, state, key, delayed, records)
+    purged_ids.add(draft, key, delayed)
+    return _remove_records(draft, state, key, delayed, records)
+
+
+def _cancel_records(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState, records: int) -> QueueState:
+    state = _remove_records(draft, state, key, delayed, records)
+    delayed_index.add(draft, key, delayed.topic, delayed.source, records, cancelled=True)
+    delayed_index.forget_at(draft, draft.stamped_ms + delayed_index.KEPT_MS, delayed.source, records)
+    return state
+
+
+def _remove_records(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState, records: int) -> QueueState:
+    """Remove one record or all records of the DelayedState at `key`. Return its queue, which the caller must store."""
     rest = None
     if left := bits.unpack(delayed.selected) ^ records:
         at = (left & bits.full(bits.first(records))).bit_count() << 3
@@ -74,8 +96,6 @@ def cancel_records(draft: Draft, state: QueueState, key: bytes, delayed: Delayed
         target = key[1:13] + keys.half_part(index, batch)
         draft.delete(keys.timer_key(keys.number_at(key, 13), keys.Timer.DELAYED, target))
     usage.put(draft, key, delayed, rest)
-    delayed_index.add(draft, key, delayed.topic, delayed.source, records, cancelled=True)
-    delayed_index.forget_at(draft, draft.stamped_ms + delayed_index.KEPT_MS, delayed.source, records)
     return recounted(state, delayed, rest)
 
 

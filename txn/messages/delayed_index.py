@@ -34,9 +34,14 @@ def message_id(source: Source, record: int) -> bytes:
     return keys.half_part(source.instance, source.sequence) + (source.first_position + record).to_bytes(4, "big")
 
 
+def entry_of(key: bytes, topic: str, *, cancelled: bool) -> DelayedId:
+    """Return the index entry for the messages of the DelayedState at `key`."""
+    return DelayedId(topic, key[1:13], keys.number_at(key, 13), *keys.half_name(key), cancelled)
+
+
 def add(draft: Draft, key: bytes, topic: str, source: Source, selected: int, *, cancelled: bool = False) -> None:
     """Index the `selected` records of the DelayedState at `key`."""
-    entry = DelayedId(topic, key[1:13], keys.number_at(key, 13), *keys.half_name(key), cancelled)
+    entry = entry_of(key, topic, cancelled=cancelled)
     for record in bits.numbers(selected):
         draft.put(keys.DELAYED_IDS + message_id(source, record), entry)
 

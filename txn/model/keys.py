@@ -38,6 +38,9 @@ DELAYED = b"Y"
 DELAYED_IDS = b"y"
 DELAYED_UNINDEXED = b"u"
 """A single key that exists while messages from before state machine version 11 are being added to `DELAYED_IDS`."""
+PURGED_IDS = b"K"
+PURGED_BY_QUEUE = b"v"
+"""`messages.purged_ids` lays out the keys of these two."""
 CURSORS = b"C"
 HOLDERS = b"x"
 IN_FLIGHT = b"P"
@@ -123,6 +126,7 @@ class Timer(IntEnum):
     RESET = 9
     POSTPONED = 10
     RESCHEDULE = 11
+    FORGET_PURGED_IDS = 12
 
 
 def end_of(prefix: bytes) -> bytes:

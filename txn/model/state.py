@@ -303,6 +303,13 @@ class DelayedId(Struct, frozen=True):
     cancelled: bool = False
 
 
+class PurgedRun(Struct, frozen=True):
+    """The one index entry of `count` purged delayed messages with consecutive ids."""
+
+    entry: DelayedId
+    count: int
+
+
 class HoldState(Struct, frozen=True):
     """A message in its key's hold queue: either in doubt, or decided and `held` behind one that is in doubt."""
 

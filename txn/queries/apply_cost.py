@@ -198,7 +198,7 @@ def _of_timer(draft: Draft, key: bytes, limit: int) -> tuple[int, int]:
         return 1, APPLY_COST_MAX
     if timer == keys.Timer.IN_FLIGHT:
         return _of_range(draft, due_ms, rest)
-    if timer == keys.Timer.RESET:
+    if timer in (keys.Timer.RESET, keys.Timer.FORGET_PURGED_IDS):
         return limit, limit
     return 1, 1
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tallymq.txn.messages import cancellation
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.state import DeadState, DelayedId, DelayedState, HalfState, HeldState, QueueEntry, Source
@@ -65,7 +66,7 @@ def dead(view: View, queue_id: bytes, start: bytes) -> list[Stored]:
 
 def cancelled(view: View, message_id: bytes) -> DelayedId | None:
     """Return what is remembered of a delayed message that was cancelled."""
-    found = reading(view).get(keys.DELAYED_IDS + message_id, DelayedId)
+    found = cancellation.indexed(reading(view), message_id)
     return found if found is not None and found.cancelled else None
 
 

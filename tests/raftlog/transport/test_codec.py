@@ -405,7 +405,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
-    assert machine_version(COMMANDS) == STATE_MACHINE_VERSION == 15
+    assert machine_version(COMMANDS) == 15, "version 16 adds no command"
     assert machine_version([c.RaiseVersion(8)]) == 8
 
 

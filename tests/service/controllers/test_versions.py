@@ -17,3 +17,4 @@ async def test_an_older_node_holds_back_only_the_versions_that_it_lacks(instant,
     assert max(await versions_beside(13)) < 14
     assert await versions_beside(14) == {14}
     assert await versions_beside(15) == {15}
+    assert await versions_beside(16) == {16}
