@@ -109,6 +109,8 @@ class Reclaiming:
         """Whether the disk is filling up."""
         self.is_blocked = False
         """Whether work is blocked on free space."""
+        self.is_nearly_full = False
+        """Whether health and the alerts ask the operator to free space."""
         self.is_full = False
         """Whether the node rejects messages for lack of space."""
         self.free_bytes = 1 << 62
@@ -123,12 +125,18 @@ class Reclaiming:
     @property
     def is_urgent(self) -> bool:
         """Whether producers or an operator are waiting for compaction."""
-        return self.is_full or self._is_erasure_due or self._log.flushes.first_segment < self.erase_before
+        is_erasing = self._is_erasure_due or self._log.flushes.first_segment < self.erase_before
+        return self.is_full or self.is_nearly_full or is_erasing
+
+    @property
+    def _is_thorough(self) -> bool:
+        """Whether marking skips no pass, and drops the bodies that only decided transactions refer to."""
+        return self.is_short or self.is_urgent
 
     @property
     def has_work(self) -> bool:
         """Whether the next pass should follow at once, even if the last one has released nothing."""
-        return self._marking.has_work(is_urgent=self.is_urgent)
+        return self._marking.has_work(is_urgent=self._is_thorough)
 
     def step(self) -> bool | None:
         """Run one slice. Return True to continue at once, False to continue after a group commit, None when done."""
@@ -286,9 +294,9 @@ class Reclaiming:
             # That may be enough, and copies would take the last space that the flush needs.
             return
         used = {number: usage for number, usage in eligible.items() if usage.entries}
-        marker = Marker(self._log, self._store, self._states, keeps_decided=not self.is_urgent)
+        marker = Marker(self._log, self._store, self._states, keeps_decided=not self._is_thorough)
         candidates = {number: usage for number, usage in used.items() if self._needs_marks(number, usage)}
-        yield from self._marking.advance(candidates, marker, slices, is_urgent=self.is_urgent)
+        yield from self._marking.advance(candidates, marker, slices, is_urgent=self._is_thorough)
         marks = self._marking.marks
         for number in marks.live_bytes.keys() & used.keys():
             used[number].live_bytes = min(used[number].live_bytes, marks.live_bytes[number])
@@ -298,7 +306,8 @@ class Reclaiming:
         self._release({number: used[number] for number in chosen if number not in kept})
 
     def _needs_marks(self, number: int, usage: Usage) -> bool:
-        return number < self.erase_before or self.is_full or usage.entry_bytes >= MARKED_ENTRY_BYTES_MIN
+        needs_space = self.is_full or self.is_nearly_full
+        return number < self.erase_before or needs_space or usage.entry_bytes >= MARKED_ENTRY_BYTES_MIN
 
     def _choose(self, used: Mapping[int, Usage]) -> list[int]:
         """Return the segments to copy in this pass."""

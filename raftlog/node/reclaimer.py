@@ -23,7 +23,7 @@ REST_S = 1.0
 REST_SHARE = 10
 """The pause between passes, as a multiple of the last pass's duration, since each pass reads all entry locations."""
 URGENT_REST_S_MAX = 5.0
-"""Maximum pause on a full disk, and during an erasure."""
+"""Maximum pause on a nearly full disk, and during an erasure."""
 REST_S_MAX = 3_600.0
 """Maximum pause. A stalled store can stretch a pass to days."""
 RECHECK_DAMAGE_S = 3_600.0
@@ -38,11 +38,15 @@ DUTY = 10
 That keeps reclamation under a tenth of the loop's time.
 """
 URGENT_DUTY = 2
-"""The same on a full disk, and during an erasure."""
+"""The same on a nearly full disk, and during an erasure."""
 SLICE_S = 0.001
 """Shorter steps run together, because the loop cannot sleep for less."""
+NEARLY_FULL_FACTOR = 2
+"""A disk is nearly full below this multiple of `free_bytes_min`, as in health and the alerts."""
+SHORT_TAIL_PART = 4
+"""While space is short, the log that is kept for lagging followers takes at most 1/N of the free space."""
 SHORT_DISK_PART = 10
-"""Space counts as short below 1/N of the disk, or below twice `free_bytes_min` if that is more.
+"""Space counts as short below 1/N of the disk, and on a nearly full disk.
 
 Compaction then becomes more aggressive, well before writes are rejected. Until then the log may grow for lagging
 followers.
@@ -75,7 +79,8 @@ class Reclaimer:
         self._recheck_due_s = 0.0
         self._base_group_commit = 0
         self.compaction = Reclaiming(log, store, replicas, settings.compaction_share_percent / 100, self._drop_prefix)
-        self._short_bytes = max(total_bytes(settings.data_directory) // SHORT_DISK_PART, 2 * settings.free_bytes_min)
+        self._nearly_full_bytes = NEARLY_FULL_FACTOR * settings.free_bytes_min
+        self._short_bytes = max(total_bytes(settings.data_directory) // SHORT_DISK_PART, self._nearly_full_bytes)
         upkeep.on_flushed = self._flushed.set
 
     def serve(self, retain_after: Callable[[int, bool], int], on_damaged: Callable[[int, int], None]) -> None:
@@ -123,10 +128,12 @@ class Reclaimer:
         New replicas wait for the space of removed replicas, which is spread over all segments. Reclaiming that space
         can take days, so the work gets no extra share of the loop's time.
         """
-        if is_full and not self.compaction.is_full:
+        is_nearly_full = free_bytes < self._nearly_full_bytes
+        if (is_full and not self.compaction.is_full) or (is_nearly_full and not self.compaction.is_nearly_full):
             # Only the segments before the last flush can be compacted.
             self._upkeep.request()
         self.compaction.is_full = is_full
+        self.compaction.is_nearly_full = is_nearly_full
         is_blocked = is_full or replicas_wait
         self.compaction.free_bytes = free_bytes
         was_short, self.compaction.is_short = self.compaction.is_short, free_bytes < self._short_bytes
@@ -134,7 +141,7 @@ class Reclaimer:
             # Less log is now kept for followers. Start a pass soon: an hour's pause could fill the disk.
             self._took_s = 0.0
             self._flushed.set()
-        if is_full or (is_blocked and not self.compaction.is_blocked):
+        if is_full or is_nearly_full or (is_blocked and not self.compaction.is_blocked):
             self._flushed.set()
         self.compaction.is_blocked = is_blocked
 
@@ -168,9 +175,7 @@ class Reclaimer:
         loop = asyncio.get_running_loop()
         while True:
             self._base_group_commit, released = 0, self._log.flushes.released
-            # On a full disk the deleted flood is in the newest segments. A lagging follower can take a snapshot.
-            keeps_tail = self._has_followers() and not self.compaction.is_full
-            self.compaction.kept_bytes = self._settings.log_kept_bytes if keeps_tail else 0
+            self.compaction.kept_bytes = self._tail_bytes()
             begun = loop.time()
             if begun >= self._recheck_due_s:
                 self._recheck_due_s = begun + RECHECK_DAMAGE_S
@@ -183,6 +188,18 @@ class Reclaimer:
             elif not self._base_group_commit and not self.compaction.has_work:
                 break
             await asyncio.sleep(0)
+
+    def _tail_bytes(self) -> int:
+        """Return how much of the newest log to keep for lagging followers.
+
+        A purged flood is in the newest segments, so the tail shrinks with the free space. Some of it stays while
+        messages are accepted, or a follower that lags by a moment would need a snapshot.
+        """
+        if self.compaction.is_full or not self._has_followers():
+            return 0
+        if self.compaction.is_short:
+            return min(self._settings.log_kept_bytes, self.compaction.free_bytes // SHORT_TAIL_PART)
+        return self._settings.log_kept_bytes
 
     def _has_followers(self) -> bool:
         """Return whether any shard has another member. A node that started alone may have gained some."""

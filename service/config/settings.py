@@ -220,7 +220,7 @@ CORE_SETTINGS: tuple[Setting, ...] = (
         "Live share of old segments up to which they are compacted; more if space is low.",
     ),
     _integer("carry_bytes_per_second", 32 << 20, "bytes/s", 64 << 10, 1 << 40, "Rate limit of segment compaction."),
-    _integer("log_kept_bytes", 1 << 30, "bytes", 0, 1 << 50, "Log kept for lagging followers, at least."),
+    _integer("log_kept_bytes", 1 << 30, "bytes", 0, 1 << 50, "Log kept for lagging followers, space permitting."),
     _integer("scrub_bytes_per_second", 4 << 20, "bytes/s", 0, 1 << 40, "Rate limit of the scrub; 0 turns it off."),
     _integer("scrub_interval_ms", 86_400_000, "ms", 1_000, 31_536_000_000, "Interval between scrubs of the log."),
     Setting(

@@ -93,6 +93,23 @@ def test_a_live_batch_does_not_keep_the_dead_batches_of_its_entry_after_the_upgr
     assert pair.crash("a", power=True).bodies() == orders
 
 
+@pytest.mark.parametrize("is_short", [False, True])
+def test_decided_transactions_keep_their_purged_bodies_unless_space_is_short(pair, is_short):
+    node = pair.a
+    orders = flood(node, 1)
+    junk = JUNK * 2_300
+    for _ in range(30):
+        own = identity(node)
+        node.do(c.Prepare(own, "producers", "", (junk_batch(junk),), 60_000), junk)
+        node.do(c.Decide("producers", "", "call", (c.Decision(node.applied, 0, 7, own.sequence, 1, 0),)))
+    trim_junk(node)
+    compaction = compaction_of(node)
+    compaction.is_short = is_short
+    run_passes(node, compaction)
+    assert (len(node.log.segments.numbers()) <= 2) == is_short
+    assert pair.crash("a", power=True).bodies() == orders
+
+
 def test_an_erasure_covers_the_newest_segment_and_the_tail_that_is_kept_for_followers(pair):
     orders = flood(pair.a, 1)
     (junk,) = lookup.browse(pair.a.replica.view, "junk", SHARD, 0, 10)

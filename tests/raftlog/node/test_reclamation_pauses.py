@@ -128,6 +128,23 @@ async def test_a_formerly_single_node_retains_its_log_tail_once_it_has_followers
     assert (shard.log.flushes.released == 0) == (len(members) > 1)
 
 
+@pytest.mark.parametrize(("free_bytes", "is_kept"), [(100 << 20, True), (1_000, False)])
+async def test_the_log_tail_shrinks_with_the_free_space(free_bytes: int, is_kept: bool, tmp_path: Path) -> None:
+    shard = OneShard()
+    reclaiming = driven(shard, tmp_path, "n1", "n2")
+    reclaiming.note_space(free_bytes, is_full=False, replicas_wait=False)
+    await reclaiming._reclaim()
+    assert (shard.log.flushes.released == 0) == is_kept
+
+
+@pytest.mark.parametrize(("free_bytes", "rest_s"), [(2_000, 600), (1_999, 5)])
+def test_pauses_are_brief_from_the_first_alarm_on(free_bytes: int, rest_s: int, tmp_path: Path) -> None:
+    reclaiming = driven(OneShard(), tmp_path, free_bytes_min=1_000)
+    reclaiming.note_space(free_bytes, is_full=False, replicas_wait=False)
+    reclaiming._took_s = 60
+    assert reclaiming._rest_s() == rest_s
+
+
 @pytest.mark.parametrize(("refused_percent", "short_percent"), [(0, 10), (4, 10), (20, 40)])
 def test_compaction_intensifies_well_before_messages_are_rejected(
     refused_percent: int, short_percent: int, tmp_path: Path
