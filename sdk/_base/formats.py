@@ -40,6 +40,11 @@ def show_rate(value: object) -> str:
     return f"{value:,}/s" if value else "no limit"
 
 
+def counted(count: int, noun: str) -> str:
+    """Return "1 message" or "2,000 messages"."""
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
 def size_text(size_bytes: int) -> str:
     """Return a size for people: 512 B, 1.5 MiB."""
     if size_bytes < 1024:

@@ -54,6 +54,7 @@ class Servers:
         self._last_good = addresses[0]
         self._routes: Routes | None = None
         self._probed_leaders: set[str] = set()
+        self._probing = asyncio.Lock()
 
     async def call(self, path: str, request: Protobuf, reply_type: type[Reply], timeout_s: float) -> Reply:
         """Make an idempotent call, following redirects. Raises TallyError."""
@@ -95,13 +96,16 @@ class Servers:
 
     async def _probe(self, server: str, leader: str, timeout_s: float) -> None:
         """Before a new leader gets a call, let a routing table find out whether `server` has to forward."""
-        if self._forwarding != "auto" or self._is_forwarding or leader in self._probed_leaders:
-            return
-        await self.close()
-        self._routes = Routes((server,), self._channels, "auto")
-        with contextlib.suppress(TallyError):
-            await self._routes.refresh_by(asyncio.get_running_loop().time() + timeout_s)
-            self._probed_leaders.add(leader)
+        deadline = asyncio.get_running_loop().time() + timeout_s
+        # Concurrent calls would otherwise close each other's routing tables.
+        async with self._probing:
+            if self._forwarding != "auto" or self._is_forwarding or leader in self._probed_leaders:
+                return
+            await self.close()
+            self._routes = Routes((server,), self._channels, "auto")
+            with contextlib.suppress(TallyError):
+                await self._routes.refresh_by(deadline)
+                self._probed_leaders.add(leader)
 
 
 class _Search:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Any
@@ -20,6 +21,7 @@ from tallymq.admin.operations import Admin
 from tallymq.admin.purges import PurgePlan, TopicPurge
 from tallymq.admin.results import GroupStatus, group_status_of
 from tallymq.admin.traces import TracedMessage
+from tallymq.admin.transactions import Transaction
 from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Receipt, utc_time
@@ -53,6 +55,23 @@ class ExtendedAdmin(Admin):
     async def carry_out_purge(self, plan: PurgePlan, progress: Callable[[int], object]) -> TopicPurge:
         """The second half of `purge_topic`."""
         return await self._purge(plan, progress, None)
+
+    @operation
+    async def decide_each(
+        self, ids: Sequence[str], *, commit: bool, operator: str, reason: str
+    ) -> list[Transaction | TallyError]:
+        """Like `decide_transaction`, for all ids concurrently. Return the result or the error of each."""
+
+        async def decide(transaction_id: str) -> Transaction | TallyError:
+            request = pb.DecideTransactionRequest(
+                transaction_id=bytes.fromhex(transaction_id), commit=commit, operator=operator, reason=reason
+            )
+            try:
+                return read(Transaction, (await self._call(request, pb.DecideTransactionReply, None)).transaction)
+            except TallyError as error:
+                return error
+
+        return await asyncio.gather(*map(decide, ids))
 
     @operation
     async def change_group(self, name: str, changes: Mapping[str, Any], *, create: bool) -> GroupStatus:

@@ -14,6 +14,7 @@ from tallymq.cli.command import Group, Run, confirm, for_each, parameters, pass_
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.relay import url_argument
 from tallymq.cli.saga import opened
+from tallymq.cli.transaction_batches import BatchDecision, select
 from tallymq.cli.values import duration, identity, length, valid_text
 
 OPERATOR_BYTES_MAX = 64
@@ -136,7 +137,7 @@ def check(run: Run, transaction_ids: tuple[bytes, ...]) -> None:
         run.printer.say("No producer of the group is connected to any node; the check is sent when one connects.")
 
 
-def _reason(text: str) -> str:
+def _not_empty(text: str) -> str:
     if not valid_text(text):
         raise click.BadParameter("it must not be empty.")
     return text
@@ -149,10 +150,12 @@ def _operator(text: str) -> str:
 
 
 _decision_options = parameters(
-    click.argument("transaction_ids", type=identity, nargs=-1, required=True, metavar="ID..."),
+    click.argument("transaction_ids", type=identity, nargs=-1, metavar="[ID]..."),
+    click.option("--group", type=_not_empty, metavar="NAME", help="All in doubt of this producer group."),
+    click.option("--older", type=duration, metavar="DURATION", help="All in doubt that were prepared this long ago."),
     click.option(
         "--reason",
-        type=_reason,
+        type=_not_empty,
         metavar="TEXT",
         required=True,
         help="Why; shown with the transaction for an hour, then only in the log of a node. Clipped to 255 bytes.",
@@ -168,7 +171,36 @@ _decision_options = parameters(
 )
 
 
-def _decide(run: Run, ids: tuple[bytes, ...], *, commit: bool, operator: str | None, reason: str, yes: bool) -> None:
+def _decide(
+    run: Run,
+    *,
+    commit: bool,
+    transaction_ids: tuple[bytes, ...],
+    group: str | None,
+    older: int | None,
+    operator: str | None,
+    reason: str,
+    yes: bool,
+) -> None:
+    if bool(transaction_ids) == (group is not None or older is not None):
+        raise click.UsageError("Give either IDs, or a selection with --group, --older or both.")
+    if transaction_ids:
+        _decide_ids(run, transaction_ids, commit=commit, operator=operator, reason=reason, yes=yes)
+        return
+    if not group and not older:
+        raise click.UsageError("--older 0 would select the transactions of all running producers.")
+    decision = BatchDecision(run, commit=commit, operator=operator or _user(), reason=reason)
+    selection = select(run, group, older)
+    if selection.transactions:
+        decision.ask(selection.transactions, yes=yes)
+    try:
+        decision.carry_out(selection)
+    finally:
+        if run.printer.for_programs:
+            run.printer.list([*map(transaction_item, decision.decided)], LIST_COLUMNS, "")
+
+
+def _decide_ids(run: Run, ids: Sequence[bytes], *, commit: bool, operator: str | None, reason: str, yes: bool) -> None:
     verb = "Commit" if commit else "Roll back"
     texts = [transaction_id.hex() for transaction_id in ids]
     confirm(f"{verb} {', '.join(texts)}? The first decision is final.", yes=yes)
@@ -193,19 +225,22 @@ def _user() -> str:
 )
 @_decision_options
 @pass_run
-def commit(run: Run, transaction_ids: tuple[bytes, ...], reason: str, operator: str | None, yes: bool) -> None:
+def commit(run: Run, /, **options: Any) -> None:  # noqa: ANN401 - from click
     """Commit transactions by hand: their messages are delivered. The first decision is final."""
-    _decide(run, transaction_ids, commit=True, operator=operator, reason=reason, yes=yes)
+    _decide(run, commit=True, **options)
 
 
 @transaction.command(
-    examples=("tallymq transaction rollback 5fca32b1908d4a7e0000000700000000 --reason 'no such row in the ledger'",)
+    examples=(
+        "tallymq transaction rollback 5fca32b1908d4a7e0000000700000000 --reason 'no such row in the ledger'",
+        "tallymq transaction rollback --group shop --older 1h --reason 'the shop is retired'",
+    )
 )
 @_decision_options
 @pass_run
-def rollback(run: Run, transaction_ids: tuple[bytes, ...], reason: str, operator: str | None, yes: bool) -> None:
+def rollback(run: Run, /, **options: Any) -> None:  # noqa: ANN401 - from click
     """Roll transactions back by hand: their messages are never delivered. The first decision is final."""
-    _decide(run, transaction_ids, commit=False, operator=operator, reason=reason, yes=yes)
+    _decide(run, commit=False, **options)
 
 
 @transaction.command(examples=("tallymq transaction adopt 9c1f04be7a52d3e86b0d47f1c2a9e355 sqlite:///bank.db",))
