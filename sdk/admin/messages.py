@@ -417,7 +417,12 @@ class MessageOperations(Caller):
         until_ms, deleted = times.time_ms("until", until), 0
         request = built(pb.DeleteDeadLettersRequest, group=group, topic=topic, queue=queue, until_time_ms=until_ms)
         while True:
-            reply = await self._call(request, pb.DeleteDeadLettersReply, timeout_s)
+            try:
+                reply = await self._call(request, pb.DeleteDeadLettersReply, timeout_s)
+            except TallyError as error:
+                if deleted:
+                    error.definite = False
+                raise
             deleted += reply.deleted
             done = DeadLetterTrim(deleted=deleted, left=reply.left)
             if progress:

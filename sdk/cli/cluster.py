@@ -11,6 +11,7 @@ from tallymq._base.formats import plain_text, size_text
 from tallymq.admin import ClusterHealth, ClusterStatus, Erasure, NodeErasure, ShardStatus
 from tallymq.cli.command import Group, Run, confirm, pass_run, yes_option
 from tallymq.cli.exits import Exit
+from tallymq.cli.failure import after_change
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import show_duration
 
@@ -113,7 +114,8 @@ def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
     Exits with 1 if some remain, because they share a batch with stored messages, and names their topics.
     """
     confirm("Erase all deleted messages? Every node will rewrite its log.", yes=yes or bool(resume))
-    erasure = run.writer.erase_deleted(resume)
+    with after_change("An erasure that has begun is not undone." if resume else ""):
+        erasure = run.writer.erase_deleted(resume)
     run.printer.say(f"If this command ends early, `tallymq cluster erase --resume {erasure.erasure_id}` continues.")
     said = ""
     while not erasure.done:
@@ -121,7 +123,8 @@ def erase(run: Run, ctx: click.Context, resume: str | None, yes: bool) -> None:
             run.printer.say(progress)
             said = progress
         time.sleep(ERASURE_POLL_S)
-        erasure = run.writer.erase_deleted(erasure.erasure_id)
+        with after_change(f"The erasure has begun: `tallymq cluster erase --resume {erasure.erasure_id}` continues."):
+            erasure = run.writer.erase_deleted(erasure.erasure_id)
     incomplete = [node for node in erasure.nodes if node.unerased_messages]
     run.printer.entry(item_of(erasure), _erasure_outcome(incomplete))
     if resume:

@@ -81,6 +81,22 @@ def usage_errors() -> Iterator[None]:
         raise Failure(Exit.USAGE, error.message, hint=error.hint) from None
 
 
+@contextmanager
+def after_change(done: str) -> Iterator[None]:
+    """Keep the failure of a later call from saying that the command certainly did not happen.
+
+    `done` is a sentence about what the command has already changed, or "" if it has changed nothing.
+    """
+    try:
+        yield
+    except Failure as failure:
+        if done:
+            failure.message = f"{failure.message} {done}"
+            if failure.definite:
+                failure.definite = False
+        raise
+
+
 _HINTS = {
     "UNAVAILABLE": "Is a node running there? Compare --server and the TLS options.",
     "DEADLINE_EXCEEDED": "Try again, or increase --timeout.",

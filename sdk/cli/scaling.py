@@ -8,6 +8,7 @@ import click
 
 from tallymq.admin import ClusterSize
 from tallymq.cli.command import Run, confirm, dry_run_option, pass_run, yes_option
+from tallymq.cli.failure import after_change
 from tallymq.cli.node import node
 from tallymq.cli.node_changes import change_options
 from tallymq.cli.plan import print_plan, say_plan
@@ -96,7 +97,9 @@ def _resize(run: Run, question: str, *, dry_run: bool, yes: bool, waits: bool, *
     if planned.steps:
         say_plan(run, planned.steps)
     confirm(question, yes=yes)
-    _print_size(run, run.writer.resize_cluster(dry_run=False, **size), waits=waits)
+    resized = run.writer.resize_cluster(dry_run=False, **size)
+    with after_change("The change is stored, so do not repeat it: `tallymq shard moves --wait` follows it."):
+        _print_size(run, resized, waits=waits)
 
 
 def _print_size(run: Run, size: ClusterSize, *, waits: bool) -> None:

@@ -9,7 +9,7 @@ from tallymq._cluster.survey import Survey
 from tallymq.admin import Replica, ReplicaProgress
 from tallymq.admin._reading import read, read_all
 from tallymq.cli.command import Group, Run, confirm, dry_run_option, pass_run, yes_option
-from tallymq.cli.failure import refused_here
+from tallymq.cli.failure import after_change, refused_here
 from tallymq.cli.plan import print_plan, say_plan
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import valid_text
@@ -173,5 +173,8 @@ def sync_time(run: Run, numbers: tuple[int, ...], yes: bool) -> None:
     far back, pruned inboxes reject new messages. The command fails unless this machine's clock agrees with the nodes'.
     """
     confirm("Are the nodes' clocks right?", yes=yes)
-    items: list[Item] = [{"shard": number, "step_ms": run.writer.sync_shard_time(number)} for number in numbers]
+    items: list[Item] = []
+    for number in numbers:
+        with after_change(f"The shards that you named before {number} have the new time." if items else ""):
+            items.append({"shard": number, "step_ms": run.writer.sync_shard_time(number)})
     run.printer.list(items, (Column("SHARD", "shard", right=True), Column("STEP MS", "step_ms", right=True)), "")

@@ -11,7 +11,8 @@ import click
 
 from tallymq.admin import Webhook, new_webhook_secret
 from tallymq.cli.command import Group, Run, delete_each, parameters, pass_run, yes_option
-from tallymq.cli.printer import Column, item_of
+from tallymq.cli.failure import after_change
+from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.values import duration, length, rate, show_duration, start_position, timeout, valid_text
 
 SECRET_FILE_BYTES_MAX = 1_024
@@ -133,11 +134,12 @@ def create(
     name, secret = source if checks else group or f"{source}.webhook", _secret(secret_file)
     settings: dict[str, Any] = {"secret": secret, "topic": None if checks else source, "checks": checks}
     settings |= {"concurrency": concurrency, "request_timeout": length(timeout_ms), "start_at": start}
-    if _changes_group(group_flags, checks=checks):
+    if changes_group := _changes_group(group_flags, checks=checks):
         # The group's limits must hold from the first delivery, but must not change if the webhook is rejected.
         run.reader.create_webhook(name, url, dry_run=True, **settings)
         run.writer.change_group(name, group_flags, create=True)
-    _print(run, run.writer.create_webhook(name, url, **settings), "" if secret_file else secret)
+    with after_change("The group's settings are stored." if changes_group else ""):
+        _print(run, run.writer.create_webhook(name, url, **settings), "" if secret_file else secret)
 
 
 @webhook.command("list", examples=("tallymq webhook list",))
@@ -190,7 +192,8 @@ def update(
         name, checks=checks, url=url, concurrency=concurrency, request_timeout=length(timeout_ms)
     )
     if changes_group:
-        run.writer.change_group(name, group_flags, create=True)
+        with after_change("The webhook's own settings are stored."):
+            run.writer.change_group(name, group_flags, create=True)
     _print(run, changed)
 
 
@@ -202,7 +205,10 @@ def resume(run: Run) -> None:
     Paused groups stay paused, and webhooks that answered 410 Gone stay disabled.
     """
     held = [each for each in run.reader.list_webhooks() if each.state == "held"]
-    resumed = [item_of(run.writer.update_webhook(each.name, checks=each.checks)) for each in held]
+    resumed: list[Item] = []
+    for each in held:
+        with after_change(f"Resumed {len(resumed)} of {len(held)}." if resumed else ""):
+            resumed.append(item_of(run.writer.update_webhook(each.name, checks=each.checks)))
     run.printer.list(resumed, LIST_COLUMNS, "No webhook is held.")
 
 

@@ -24,7 +24,7 @@ from tallymq.admin._reconcile import ledger
 from tallymq.admin._reconcile.sent import sent_keys
 from tallymq.admin._reconcile.tasks import is_task_queue, read_tasks
 from tallymq.databases import schema
-from tallymq.exceptions import Unavailable, refusal_error
+from tallymq.exceptions import TallyError, Unavailable, refusal_error
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.headers import inbox_id
 from tallymq.proto.refusals import Error
@@ -109,7 +109,12 @@ class Comparison:
                     offsets=offsets,
                     skip_held=asked.skip_held,
                 )
-                count += (await self._call(request, pb.RedeliverMessagesReply)).count
+                try:
+                    count += (await self._call(request, pb.RedeliverMessagesReply)).count
+                except TallyError as error:
+                    if count:
+                        error.definite = False
+                    raise
         return count
 
     async def _read_topic(self) -> None:
