@@ -219,6 +219,11 @@ class Host:
         """Disk space used by the log's segments."""
         return self.reclaiming.log_bytes
 
+    @property
+    def state_bytes(self) -> int:
+        """Disk space used by the store."""
+        return self._opened.store.size_bytes
+
     def connected_peers(self) -> frozenset[str]:
         """Return the names of the connected peers."""
         return self._links.connected

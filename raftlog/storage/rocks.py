@@ -184,6 +184,11 @@ class RocksStore:
         files = self._open().live_files()
         return {file["name"] for file in files if file["start_key"] < end and start <= file["end_key"]}
 
+    @property
+    def size_bytes(self) -> int:
+        """The size of the data files, including those that only snapshots still read. This does no disk I/O."""
+        return self._open().property_int_value("rocksdb.total-sst-files-size") or 0
+
     def readers(self) -> set[StoreReader]:
         """Return the open snapshots."""
         return {reader for reader in self._readers if reader.is_open}

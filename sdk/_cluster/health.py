@@ -9,12 +9,13 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from tallymq._base.formats import duration_text, size_text, time_text
+from tallymq._base.formats import counted, duration_text, size_text, time_text
 from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._cluster.shard_time import clocks_off, shards_off
-from tallymq._cluster.space import FREE_SPACE, contents, is_full
+from tallymq._cluster.space import contents, is_full, space_advice
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
+from tallymq.proto.broker_logic.dead_letter_counts import totals_by_group
 
 PROBLEM, NOTICE = "problem", "notice"
 BEHIND_ENTRIES_MAX = 1_000
@@ -91,8 +92,8 @@ class Health:
         return all(finding.severity != PROBLEM for finding in self.findings)
 
 
-def examine(cluster_view: Survey, dead_letters: Mapping[str, int] | None, now_ms: int) -> Health:
-    """Run all checks. `dead_letters` are counts by group, or None if unknown; `now_ms` is Unix time."""
+def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | None, now_ms: int) -> Health:
+    """Run all checks. `dead_letters` are counts by group and topic, or None if unknown; `now_ms` is Unix time."""
     health = Health()
     spare = {number: _spare_voters(number, cluster_view) for number in cluster_view.shard_numbers}
     # A shard without a leader has nothing to spare: its healthy replicas may not reach each other.
@@ -342,13 +343,13 @@ def _disks(cluster_view: Survey) -> Iterator[Finding]:
             message = f"{node} refuses writes: {report.refusal.rstrip('.')}."
             if awaited := _new_replicas(node, cluster_view):
                 message += f" New replicas of {_numbers(awaited)} wait for disk space there."
-            yield Finding("disks", PROBLEM, node, message + contents(report), FREE_SPACE)
+            yield Finding("disks", PROBLEM, node, message + contents(report), space_advice(report))
         elif 0 < report.free_bytes < FREE_SPACE_FACTOR * report.free_bytes_min:
             message = (
                 f"The disk of {node} is nearly full: {size_text(report.free_bytes)} free, "
                 f"writes are refused below {size_text(report.free_bytes_min)}."
             )
-            yield Finding("disks", PROBLEM, node, message + contents(report), FREE_SPACE)
+            yield Finding("disks", PROBLEM, node, message + contents(report), space_advice(report))
         elif report.refuses_copies and (awaited := _new_replicas(node, cluster_view)):
             message = f"New replicas of {_numbers(awaited)} wait for disk space on {node}."
             yield Finding("disks", NOTICE, node, message, "Free disk space, or give it a larger disk.")
@@ -398,17 +399,21 @@ def _transactions(cluster_view: Survey, health: Health) -> Iterator[Finding]:
             health.oldest_in_doubt_ms = max(health.oldest_in_doubt_ms, age_ms)
     if health.oldest_in_doubt_ms > IN_DOUBT_MS_MAX:
         age = duration_text(health.oldest_in_doubt_ms)
-        message = f"{health.in_doubt:,} transactions are in doubt, the oldest for {age}."
+        message = f"{_transactions_are(health.in_doubt)} in doubt, the oldest for {age}."
         action = "Start a producer of its group, or decide by hand: `tallymq transaction list --in-doubt --older 10m`."
         yield Finding("transactions", PROBLEM, "transactions", message, action)
     if earlier_epoch:
-        message = f"{earlier_epoch:,} transactions are in doubt since before the cluster was restored or recovered."
+        message = f"{_transactions_are(earlier_epoch)} in doubt since before the cluster was restored or recovered."
         action = "Producers can only commit them. Decide the rest by hand: `tallymq transaction list --earlier-epoch`."
         yield Finding("transactions", PROBLEM, "transactions", message, action)
     if health.unanswered:
-        message = f"About {health.unanswered:,} in-doubt transactions had 15 unanswered checks in a row."
+        message = f"About {counted(health.unanswered, 'in-doubt transaction')} had 15 unanswered checks in a row."
         action = "Start a producer of their groups, or decide by hand: `tallymq transaction list --unanswered`."
         yield Finding("transactions", PROBLEM, "transactions", message, action)
+
+
+def _transactions_are(count: int) -> str:
+    return "1 transaction is" if count == 1 else f"{count:,} transactions are"
 
 
 def _blocked_keys(cluster_view: Survey) -> Iterator[Finding]:
@@ -470,8 +475,8 @@ def _longest_stalled(reported: Iterable[admin.StalledGroup]) -> Iterator[tuple[s
         yield first.group, duration, f" Others like it: {others:,}." if others else ""
 
 
-def _dead_letters(by_group: Mapping[str, int] | None, cluster_view: Survey) -> Iterator[Finding]:
-    if by_group is None:
+def _dead_letters(counts: Mapping[tuple[str, str], int] | None, cluster_view: Survey) -> Iterator[Finding]:
+    if counts is None:
         message = "The dead letters could not be counted."
         action = "Retry once a leader of each shard answers, and all nodes run this version; see `tallymq group list`."
         yield Finding("dead_letters", NOTICE, "groups", message, action)
@@ -479,11 +484,11 @@ def _dead_letters(by_group: Mapping[str, int] | None, cluster_view: Survey) -> I
     # Dead letters expire only once all members of their shard are known to support that.
     unreachable = ", ".join(answer.node for answer in cluster_view.answers if answer.silent)
     kept = f" Until {unreachable} answers or is removed, retention may not delete them." if unreachable else ""
-    for group, count in sorted(by_group.items()):
-        if count:
-            message = f"Group {group} dead-lettered {count:,} messages.{kept}"
-            action = f"See `tallymq dead-letter list {group} TOPIC`, then `redrive` or `delete` them."
-            yield Finding("dead_letters", NOTICE, group, message, action)
+    for total in sorted(totals_by_group(counts), key=lambda each: each.group):
+        message = f"Group {total.group} dead-lettered {counted(total.messages, 'message')}.{kept}"
+        command = f"dead-letter list {total.group} {total.topic}" if total.topic else f"group show {total.group}"
+        action = f"See `tallymq {command}`, then use `dead-letter redrive` or `delete`."
+        yield Finding("dead_letters", NOTICE, total.group, message, action)
 
 
 def _groups(cluster_view: Survey) -> Iterator[Finding]:
@@ -494,7 +499,7 @@ def _groups(cluster_view: Survey) -> Iterator[Finding]:
         first = lags[0]
         others = f" Others that are behind: {len(lags) - 1:,}." if len(lags) > 1 else ""
         message = (
-            f"Group {first.group} has not finished {first.messages:,} messages of {first.topic}, "
+            f"Group {first.group} has not finished {counted(first.messages, 'message')} of {first.topic}, "
             f"the oldest for {duration_text(first.age_ms)}.{others}"
         )
         action = (

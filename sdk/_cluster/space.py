@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
-from tallymq._base.formats import duration_text, size_text
+from tallymq._base.formats import counted, duration_text, size_text
 from tallymq.proto import admin_pb2 as admin
 
 FREE_SPACE = (
     "Free disk space: stop the flood, then purge or delete a topic, or enlarge the disk. Writes resume by themselves: "
     "docs/runbooks/full-disk.md."
 )
+NO_LARGE_TOPIC = (
+    "No topic is large enough for a purge to help. If you have just purged or deleted one, wait a minute. Otherwise "
+    "look for other files, a running backup, dead letters and transactions in doubt, or enlarge the disk: "
+    "docs/runbooks/full-disk.md."
+)
+LARGE_TOPIC_PART = 100
+"""A topic is worth naming from 1/N of `free_bytes_min` on, which is 5 MiB by default."""
 
 
 def is_full(report: admin.NodeReport) -> bool:
@@ -17,17 +24,32 @@ def is_full(report: admin.NodeReport) -> bool:
 
 
 def contents(report: admin.NodeReport) -> str:
-    """Return sentences about a node's log and largest topics, each after a space."""
+    """Return sentences about a node's log, state and largest topics, each after a space."""
     text = f" Its log takes {size_text(report.log_bytes)}." if report.log_bytes else ""
-    if report.largest_topics:
-        text += f" Its largest topics: {'; '.join(map(_topic_text, report.largest_topics))}."
+    if report.state_bytes:
+        text += f" Its state takes {size_text(report.state_bytes)}."
+    # A size may leave out the messages in doubt.
+    if topics := [each for each in report.largest_topics if each.in_doubt or _is_large(each, report)]:
+        text += f" Its largest topics: {'; '.join(map(_topic_text, topics))}."
     return text
+
+
+def space_advice(report: admin.NodeReport) -> str:
+    """Return what to do about a disk that is full, or nearly so."""
+    # An older node may list no topic only because its release cannot.
+    knows_topics = bool(report.largest_topics) or report.HasField("state_bytes")
+    has_large_topic = any(_is_large(each, report) for each in report.largest_topics)
+    return NO_LARGE_TOPIC if knows_topics and not has_large_topic else FREE_SPACE
+
+
+def _is_large(space: admin.TopicSpace, report: admin.NodeReport) -> bool:
+    return space.size_bytes >= report.free_bytes_min // LARGE_TOPIC_PART
 
 
 def _topic_text(space: admin.TopicSpace) -> str:
     holders = [f"retention {duration_text(space.retention_ms)}" if space.retention_ms else "no time limit"]
     if space.slowest_group:
-        holders.append(f"group {space.slowest_group} holds {space.unfinished:,} messages")
+        holders.append(f"group {space.slowest_group} holds {counted(space.unfinished, 'message')}")
     if space.delayed:
         holders.append(f"{space.delayed:,} delayed")
     if space.in_doubt:

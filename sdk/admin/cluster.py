@@ -639,17 +639,17 @@ class ClusterOperations(Caller):
         replies = await self._nodes(timeout_s).ask_all(cluster, pb.GetFlowsRequest(), pb.GetFlowsReply)
         return {node: read(Flows, reply) for node, reply in replies.items()}
 
-    async def _count_dead_letters(self, cluster: Survey, timeout_s: float | None) -> dict[str, int] | None:
-        """Return each group's count from the shard leaders; None if one of them does not report it."""
+    async def _count_dead_letters(self, cluster: Survey, timeout_s: float | None) -> Counter[tuple[str, str]] | None:
+        """Return the counts by group and main topic from the shard leaders; None if one of them does not report it."""
         if cluster.shards_led < cluster.shard_count:
             return None
         request = pb.GetNodeRequest(counts_dead_letters=True)
         replies = (await self._nodes(timeout_s).ask_all(cluster, request, pb.GetNodeReply)).values()
         counted = [reply.report.dead_letters for reply in replies if reply.report.HasField("dead_letters")]
-        by_group = Counter[str]()
+        found = Counter[tuple[str, str]]()
         for counts in counted:
-            by_group.update({each.group: each.messages for each in counts.groups})
-        return by_group if len(counted) == len(cluster.responding) else None
+            found.update({(each.group, each.topic): each.messages for each in counts.groups})
+        return found if len(counted) == len(cluster.responding) else None
 
 
 def health_of(cluster: Survey, health: Health, now_ms: int) -> ClusterHealth:

@@ -173,6 +173,10 @@ class Host(Protocol):
         """Total size of the log files."""
 
     @property
+    def state_bytes(self) -> int:
+        """Total size of the store's data files."""
+
+    @property
     def exports(self) -> Exports:
         """Reads shards for backups."""
 

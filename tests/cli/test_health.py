@@ -60,7 +60,7 @@ def found(health: Health) -> list[tuple[str, str, str]]:
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:
-    health = examine(well(), {"bank": 0}, NOW_MS)
+    health = examine(well(), {("bank", "t"): 0}, NOW_MS)
     assert (health.is_healthy, health.findings, health.spare_nodes, health.tightest_shards) == (True, [], 1, [0, 1])
 
 
@@ -312,7 +312,7 @@ def test_a_leaderless_shard_tolerates_no_node_loss_however_many_are_healthy() ->
 def test_dead_letters_and_mixed_versions_are_only_notices() -> None:
     whole = well()
     whole.answers[1].report.version = "1.1"
-    health = examine(whole, {"bank": 2, "audit": 0}, NOW_MS)
+    health = examine(whole, {("bank", "t"): 2, ("audit", "t"): 0}, NOW_MS)
     assert found(health) == [("nodes", "notice", "tally"), ("dead_letters", "notice", "bank")]
     assert health.is_healthy
     uncounted = examine(well(), None, NOW_MS)
@@ -320,10 +320,20 @@ def test_dead_letters_and_mixed_versions_are_only_notices() -> None:
     assert "all nodes run this version" in uncounted.findings[0].action, "one of an earlier version never counts them"
 
 
+def test_the_notice_about_dead_letters_gives_a_command_that_runs_as_printed() -> None:
+    counts = {("audit", ""): 1, ("bank", "fees"): 1, ("bank", "transfers"): 2}
+    of_older_node, bank = examine(well(), counts, NOW_MS).findings
+    assert of_older_node.message == "Group audit dead-lettered 1 message."
+    assert "`tallymq group show audit`" in of_older_node.action
+    assert bank.message == "Group bank dead-lettered 3 messages."
+    assert "`tallymq dead-letter list bank transfers`" in bank.action
+
+
 def test_dead_letters_retained_by_a_dead_node_are_reported() -> None:
     whole = well()
     silence(whole, "n3")
-    (letters,) = (each for each in examine(whole, {"bank": 2}, NOW_MS).findings if each.check == "dead_letters")
+    health = examine(whole, {("bank", "t"): 2}, NOW_MS)
+    (letters,) = (each for each in health.findings if each.check == "dead_letters")
     assert letters.message.endswith("Until n3 answers or is removed, retention may not delete them.")
 
 
@@ -484,6 +494,18 @@ def test_a_lost_majority_points_to_recover() -> None:
     silence(whole, "n2")
     (finding,) = (each for each in examine(whole, {}, NOW_MS).findings if each.check == "quorum")
     assert "`tallymqd recover`" in finding.action
+
+
+def test_a_small_topic_is_not_blamed_for_a_full_disk() -> None:
+    whole = well()
+    report = whole.answers[1].report
+    report.MergeFrom(admin.NodeReport(free_bytes=600 << 20, free_bytes_min=512 << 20))
+    assert "purge or delete a topic" in examine(whole, {}, NOW_MS).findings[0].action, "0.4.0 lists no topics"
+    report.MergeFrom(admin.NodeReport(log_bytes=4 << 20, state_bytes=35 << 20))
+    report.largest_topics.add(topic="orders", size_bytes=71)
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert finding.message.endswith("Its log takes 4.0 MiB. Its state takes 35.0 MiB.")
+    assert finding.action.startswith("No topic is large enough")
 
 
 def test_full_disks_are_reported_with_what_fills_them_and_need_no_recovery() -> None:

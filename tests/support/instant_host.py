@@ -227,6 +227,7 @@ class InstantHost:
         self.free_bytes = 1 << 30
         self.disk_status = DiskStatus()
         self.log_bytes = 0
+        self.state_bytes = 0
         self.connected: frozenset[str] = frozenset()
         self.rules: dict[str, int] = {}
         self.is_removed = False

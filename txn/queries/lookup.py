@@ -314,12 +314,12 @@ def dead_letter_cursors(view: View, after: bytes, limit: int) -> tuple[list[tupl
     return found, after
 
 
-def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[str], bytes | None]:
-    """Like `dead_letter_cursors`, but count by group. A group that is still being removed is included."""
+def dead_letter_counts(view: View, after: bytes, limit: int) -> tuple[Counter[tuple[str, str]], bytes | None]:
+    """Like `dead_letter_cursors`, but count by group and topic. A group that is still being removed is included."""
     cursors, resume = dead_letter_cursors(view, after, limit)
-    found = Counter[str]()
+    found = Counter[tuple[str, str]]()
     for _, cursor in cursors:
-        found[cursor.group] += cursor.dead_letters
+        found[cursor.group, cursor.topic] += cursor.dead_letters
     return found, resume
 
 

@@ -12387,6 +12387,8 @@ type NodeReport struct {
 	FreeBytesMin uint64 `protobuf:"varint,5,opt,name=free_bytes_min,json=freeBytesMin,proto3" json:"free_bytes_min,omitempty"`
 	// Disk space used by its log files, for all shards. [bytes, 0 to 2^63 - 1]
 	LogBytes uint64 `protobuf:"varint,6,opt,name=log_bytes,json=logBytes,proto3" json:"log_bytes,omitempty"`
+	// Disk space used by the data files in state/. Absent before 0.6.0. [bytes, 0 to 2^63 - 1]
+	StateBytes *uint64 `protobuf:"varint,35,opt,name=state_bytes,json=stateBytes,proto3,oneof" json:"state_bytes,omitempty"`
 	// Why it currently rejects writes; empty if it accepts them. [text, 0 to 1,024 bytes]
 	Refusal string `protobuf:"bytes,7,opt,name=refusal,proto3" json:"refusal,omitempty"`
 	// The certificates that it presents to peers and clients, as of its startup. [0 to 2 elements]
@@ -12511,6 +12513,13 @@ func (x *NodeReport) GetFreeBytesMin() uint64 {
 func (x *NodeReport) GetLogBytes() uint64 {
 	if x != nil {
 		return x.LogBytes
+	}
+	return 0
+}
+
+func (x *NodeReport) GetStateBytes() uint64 {
+	if x != nil && x.StateBytes != nil {
+		return *x.StateBytes
 	}
 	return 0
 }
@@ -13805,7 +13814,9 @@ type DeadLetterCount struct {
 	// Name of the group. [name, 1 to 255 bytes]
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// Its dead letters. [messages, 1 to 2^63 - 1]
-	Messages      uint64 `protobuf:"varint,2,opt,name=messages,proto3" json:"messages,omitempty"`
+	Messages uint64 `protobuf:"varint,2,opt,name=messages,proto3" json:"messages,omitempty"`
+	// The topic that has the most of them. Empty before 0.6.0. [name, 0 to 255 bytes]
+	Topic         string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -13852,6 +13863,13 @@ func (x *DeadLetterCount) GetMessages() uint64 {
 		return x.Messages
 	}
 	return 0
+}
+
+func (x *DeadLetterCount) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
 }
 
 // A certificate of a node.
@@ -19076,7 +19094,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xa7\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xdd\n" +
 	"\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
@@ -19086,7 +19104,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\n" +
 	"free_bytes\x18\x04 \x01(\x04R\tfreeBytes\x12$\n" +
 	"\x0efree_bytes_min\x18\x05 \x01(\x04R\ffreeBytesMin\x12\x1b\n" +
-	"\tlog_bytes\x18\x06 \x01(\x04R\blogBytes\x12\x18\n" +
+	"\tlog_bytes\x18\x06 \x01(\x04R\blogBytes\x12$\n" +
+	"\vstate_bytes\x18# \x01(\x04H\x00R\n" +
+	"stateBytes\x88\x01\x01\x12\x18\n" +
 	"\arefusal\x18\a \x01(\tR\arefusal\x12A\n" +
 	"\fcertificates\x18\b \x03(\v2\x1d.tallymq.v1.CertificateStatusR\fcertificates\x12'\n" +
 	"\x0fconnected_nodes\x18\t \x03(\tR\x0econnectedNodes\x12\x1d\n" +
@@ -19105,7 +19125,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x0eopen_to_anyone\x18\x13 \x01(\bR\fopenToAnyone\x12C\n" +
 	"\x10silent_producers\x18\x14 \x03(\v2\x18.tallymq.v1.StalledGroupR\x0fsilentProducers\x12?\n" +
 	"\x0eidle_consumers\x18\x15 \x03(\v2\x18.tallymq.v1.StalledGroupR\ridleConsumers\x12%\n" +
-	"\fdisk_full_ms\x18\x16 \x01(\x04H\x00R\n" +
+	"\fdisk_full_ms\x18\x16 \x01(\x04H\x01R\n" +
 	"diskFullMs\x88\x01\x01\x12\x15\n" +
 	"\x06cpu_ms\x18\x17 \x01(\x04R\x05cpuMs\x12*\n" +
 	"\x04disk\x18\x18 \x01(\v2\x16.tallymq.v1.DiskStatusR\x04disk\x12=\n" +
@@ -19113,7 +19133,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x10stalled_replicas\x18\x19 \x03(\v2\x1a.tallymq.v1.StalledReplicaR\x0fstalledReplicas\x129\n" +
 	"\fblocked_keys\x18\x1a \x03(\v2\x16.tallymq.v1.BlockedKeyR\vblockedKeys\x12H\n" +
 	"\x11handler_conflicts\x18\x1b \x03(\v2\x1b.tallymq.v1.HandlerConflictR\x10handlerConflicts\x12K\n" +
-	"\x12unprotected_groups\x18( \x03(\v2\x1c.tallymq.v1.UnprotectedGroupR\x11unprotectedGroupsB\x0f\n" +
+	"\x12unprotected_groups\x18( \x03(\v2\x1c.tallymq.v1.UnprotectedGroupR\x11unprotectedGroupsB\x0e\n" +
+	"\f_state_bytesB\x0f\n" +
 	"\r_disk_full_ms\"\x85\x01\n" +
 	"\n" +
 	"DiskStatus\x12\x17\n" +
@@ -19205,10 +19226,11 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fnot_draining\x18\a \x01(\bR\vnotDrainingB\v\n" +
 	"\t_drain_ms\"G\n" +
 	"\x10DeadLetterCounts\x123\n" +
-	"\x06groups\x18\x01 \x03(\v2\x1b.tallymq.v1.DeadLetterCountR\x06groups\"C\n" +
+	"\x06groups\x18\x01 \x03(\v2\x1b.tallymq.v1.DeadLetterCountR\x06groups\"Y\n" +
 	"\x0fDeadLetterCount\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1a\n" +
-	"\bmessages\x18\x02 \x01(\x04R\bmessages\"N\n" +
+	"\bmessages\x18\x02 \x01(\x04R\bmessages\x12\x14\n" +
+	"\x05topic\x18\x03 \x01(\tR\x05topic\"N\n" +
 	"\x11CertificateStatus\x12\x19\n" +
 	"\bshown_to\x18\x01 \x01(\tR\ashownTo\x12\x1e\n" +
 	"\vend_time_ms\x18\x02 \x01(\x03R\tendTimeMs\"J\n" +

@@ -152,9 +152,9 @@ def has_group_remnants(shard: Shard, record: GroupRecord) -> bool:
     return own.leaving or (own.info is not None and max(own.deletion, own.forgotten) < record.deletion)
 
 
-async def count_dead_letters(shards: Iterable[Shard]) -> Counter[str]:
-    """Return the number of dead letters of each group on these shards."""
-    found = Counter[str]()
+async def count_dead_letters(shards: Iterable[Shard]) -> Counter[tuple[str, str]]:
+    """Return the number of dead letters on these shards, by group and topic."""
+    found = Counter[tuple[str, str]]()
     slices = TimeSlices(SLICE_S)
     for shard in shards:
         after: bytes | None = b""

@@ -65,7 +65,7 @@ def node(status: NodeStatus) -> pb.NodeStatus:
 
 def node_report(report: NodeReport) -> pb.NodeReport:
     """Encode a node's report about itself."""
-    counts = [pb.DeadLetterCount(group=name, messages=messages) for name, messages in report.dead_letters or ()]
+    counts = [pb.DeadLetterCount(**vars(each)) for each in report.dead_letters or ()]
     expiry = report.certificate_expiry_ms
     return pb.NodeReport(
         version=report.version,
@@ -75,6 +75,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         free_bytes=report.free_bytes,
         free_bytes_min=report.free_bytes_min,
         log_bytes=report.log_bytes,
+        state_bytes=report.state_bytes,
         largest_topics=[pb.TopicSpace(**vars(each)) for each in report.largest_topics],
         refusal=report.write_error,
         open_to_anyone=report.is_open,

@@ -69,7 +69,8 @@ def counted(shard: Shard, limit: int) -> dict[str, int]:
     found, after = Counter[str](), b""
     while after is not None:
         some, after = lookup.dead_letter_counts(shard.view, after, limit)
-        found.update(some)
+        for (group, _), count in some.items():
+            found[group] += count
     return found
 
 

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
+from tallymq.proto.broker_logic.dead_letter_counts import DeadLetterCount, totals_by_group
 from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.model import NodeAddress
@@ -129,13 +130,14 @@ class NodeReport:
     rejects_new_replicas: bool
     group_lags: list[GroupLag]
     gateways: list[GatewayStatus]
-    dead_letters: Sequence[tuple[str, int]] | None = None
+    dead_letters: Sequence[DeadLetterCount] | None = None
     """Counts by group on the shards that it leads; None unless requested."""
     overload_stage: int = 0
     is_open: bool = False
     """Whether callers from other hosts may use it, or one of its gateways, without any credential."""
     warnings: Warnings = Warnings()
     cpu_ms: int = 0
+    state_bytes: int = 0
     disk: DiskStatus | None = None
     largest_topics: Sequence[TopicSpace] = ()
     """Empty unless the disk is nearly full."""
@@ -215,7 +217,7 @@ class NodeAdmin:
         self._started_ns = time.monotonic_ns()
         self._largest_topics = LargestTopics(cluster)
         self._counting = asyncio.Lock()
-        self._dead_letters: Sequence[tuple[str, int]] = ()
+        self._dead_letters: Sequence[DeadLetterCount] = ()
 
     async def get_cluster_status(self, principal: Principal) -> ClusterStatus:
         """Return all nodes and shards."""
@@ -271,13 +273,13 @@ class NodeAdmin:
             raise self._cluster.not_leader(shard)
         return self._shard_report(shard)
 
-    async def _count_dead_letters(self) -> Sequence[tuple[str, int]]:
+    async def _count_dead_letters(self) -> Sequence[DeadLetterCount]:
         """Count dead letters by group. Concurrent callers share one count."""
         before = self._dead_letters
         async with self._counting:
             if self._dead_letters is before:
                 counted = await count_dead_letters(self._cluster.led())
-                self._dead_letters = counted.most_common(GROUPS_COUNTED_MAX)
+                self._dead_letters = totals_by_group(counted)[:GROUPS_COUNTED_MAX]
             return self._dead_letters
 
     def _node_report(self) -> NodeReport:
@@ -290,6 +292,7 @@ class NodeAdmin:
             free_bytes=host.free_bytes,
             free_bytes_min=self._free_bytes_min,
             log_bytes=host.log_bytes,
+            state_bytes=host.state_bytes,
             write_error=clipped(str(host.write_error or ""), TEXT_BYTES_MAX),
             certificate_expiry_ms={
                 to: self._sources.expiry_ms[key] for key, to in SHOWN_TO.items() if self._sources.expiry_ms.get(key)

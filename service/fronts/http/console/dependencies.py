@@ -11,11 +11,12 @@ from dataclasses import dataclass, field
 from statistics import fmean
 from typing import Literal, NamedTuple
 
+from tallymq._base.formats import counted
 from tallymq._cluster.health import GROUP_BEHIND_MS_MAX
 from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.fronts.http.console.activity import Rates
-from tallymq.service.fronts.http.console.formats import age_text, counted
+from tallymq.service.fronts.http.console.formats import age_text
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import GroupOptions
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import Any
 
-from tallymq._base.formats import duration_text, plain_text, show_rate, size_text
+from tallymq._base.formats import counted, duration_text, plain_text, show_rate, size_text
 from tallymq.service.fronts.http.console.charts import milliseconds, short
 
 _YEAR_9999_MS = 253_402_300_799_000
@@ -16,11 +16,6 @@ _YEAR_9999_MS = 253_402_300_799_000
 def now_ms() -> int:
     """Return this server's Unix time."""
     return int(time.time() * 1_000)
-
-
-def counted(count: int, noun: str) -> str:
-    """Return "1 message" or "2,000 messages"."""
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def age_text(age_ms: float) -> str:

@@ -8,11 +8,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from tallymq._base.dead_letters import Overtakings
+from tallymq._base.formats import counted
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.core.errors import Refused
-from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.groups import dead_letters_in, get_group, readings_of
 from tallymq.service.fronts.http.console.pages.messages import letter_place

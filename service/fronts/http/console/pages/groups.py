@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from tallymq._base.formats import show_rate
+from tallymq._base.formats import counted, show_rate
 from tallymq._cluster.lag import lag_item, with_drain_text
 from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
@@ -16,7 +16,7 @@ from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.lag import queue_lag
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, ListedGroup
-from tallymq.service.fronts.http.console.formats import counted, utc_text
+from tallymq.service.fronts.http.console.formats import utc_text
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.survey import survey
 from tallymq.service.fronts.http.console.visit import (

@@ -105,7 +105,7 @@ async def _overview(visit: Visit) -> View:
     dead_letters = Counter[str]()
     for (group, _), count in rates.dead_letters.items():
         dead_letters[group] += count
-    health, leader = examine(nodes, dead_letters, now_ms()), nodes.leader(0)
+    health, leader = examine(nodes, rates.dead_letters, now_ms()), nodes.leader(0)
     shown = {
         "nodes": nodes,
         "health": health,

@@ -8,12 +8,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from tallymq._base.formats import duration_text, size_text
+from tallymq._base.formats import counted, duration_text, size_text
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.http.console.activity import get_rates
-from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.survey import survey
 from tallymq.service.fronts.http.console.visit import (

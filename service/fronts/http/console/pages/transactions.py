@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
+from tallymq._base.formats import counted
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.service.core.admin.transactions.handlers import OPERATOR_BYTES_MAX
 from tallymq.service.core.errors import Refused, clipped
-from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.pages.messages import get_message
 from tallymq.service.fronts.http.console.visit import ROWS, Action, Done, Field, Page, Prompt, View, Visit, url
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
+from tallymq._base.formats import counted
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic.validation import TIME_MS_MAX
 from tallymq.proto.parsing import duration
-from tallymq.service.fronts.http.console.formats import counted
 from tallymq.service.fronts.http.console.listing import named_page
 from tallymq.service.fronts.http.console.pages.quotas import usage_of
 from tallymq.service.fronts.http.console.visit import (
