@@ -6,8 +6,8 @@ from tallymq._base.formats import counted, duration_text, size_text
 from tallymq.proto import admin_pb2 as admin
 
 FREE_SPACE = (
-    "Free disk space: stop the flood, then purge or delete a topic, or enlarge the disk. Writes resume by themselves: "
-    "docs/runbooks/full-disk.md."
+    "Free disk space: stop the flood, then purge or delete a topic, or enlarge the disk. The space returns about a "
+    "minute later, and writes resume by themselves: docs/runbooks/full-disk.md."
 )
 NO_LARGE_TOPIC = (
     "No topic is large enough for a purge to help. If you have just purged or deleted one, wait a minute. Otherwise "

@@ -269,6 +269,7 @@ def delete_dead_letters(run: Run, name: str, topic: str, *, yes: bool) -> bool:
     except Failure as failure:
         if not any(item["deleted"] for item in items.values()):
             raise
+        failure.definite = False
         run.printer.failure(failure)
         raise PartlyDone(Exit.PARTLY_DONE, "Only some of the dead letters were deleted.") from failure
     finally:

@@ -3,6 +3,7 @@
 import pytest
 
 from tallymq.proto import admin_pb2 as admin
+from tests.cli import replies
 from tests.cli.canned import Refuse
 
 REFUSED = Refuse("OVERLOADED")
@@ -18,6 +19,14 @@ REPLIES = {
     "webhook update hook --concurrency 2 --pause": {
         "UpdateWebhook": [admin.WebhookReply()],
         "UpdateGroup": [REFUSED],
+    },
+    "group dead-letters bank orders --delete --yes": {
+        "GetGroup": [admin.GetGroupReply(group={"queues": [{"topic": "orders"}]})],
+        "DeleteDeadLetters": [
+            admin.DeleteDeadLettersReply(left=2, time_ms=replies.TIME_MS),
+            admin.DeleteDeadLettersReply(deleted=1, left=1, more=True),
+            REFUSED,
+        ],
     },
     "webhook resume": {
         "ListWebhooks": [admin.ListWebhooksReply(webhooks=[HELD, HELD])],

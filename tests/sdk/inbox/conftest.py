@@ -10,9 +10,9 @@ from tallymq import Reject, Retry, Tally
 from tallymq._base import settings
 from tallymq._inbox import horizon
 from tallymq._inbox.sql import pruning
-from tallymq.memory import Broker
 from tallymq.txn.model.commands import TrimQueue
 from tests.sdk.conftest import ask
+from tests.support.faulty_broker import FaultyBroker
 from tests.support.waiting import wait_for
 
 
@@ -101,7 +101,7 @@ class Receiver:
 @pytest.fixture
 def receiver(request, path):
     """On a broker in memory, or on a real node if it is parametrized with "node"."""
-    with Broker() as broker:
+    with FaultyBroker() as broker:
         url = request.getfixturevalue("cluster").url if getattr(request, "param", "") == "node" else broker.url
         with Tally(url) as tally:
             yield Receiver(tally, url, path, broker)

@@ -67,6 +67,23 @@ def test_repair_delivers_exactly_the_lost_messages_to_their_group_only(receiver,
     assert receiver.reconcile(repair=True).repaired == 1
 
 
+def test_an_error_after_a_part_of_a_repair_is_not_definite(receiver):
+    ids = receiver.create().send(*range(3))
+    receiver.consume()
+    receiver.lose(*ids)
+    calls = []
+
+    async def refuse_the_second_page(method):
+        calls.append(method)
+        if calls.count("RedeliverMessages") == 2:
+            raise exceptions.refusal_error("UNKNOWN_GROUP", "The group was deleted.")
+
+    receiver.broker.on_call = refuse_the_second_page
+    with pytest.raises(exceptions.UnknownGroup) as raised:
+        receiver.reconcile(repair=True)
+    assert not raised.value.definite
+
+
 def test_a_repair_keeps_key_order_after_queues_were_added(receiver):
     receiver.create(order="key")
     ids = [receiver.send(n, key=f"k{n % 4}")[0] for n in range(8)]
