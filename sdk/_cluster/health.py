@@ -9,13 +9,13 @@ from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from tallymq._base.dead_letter_counts import totals_by_group
 from tallymq._base.formats import counted, duration_text, size_text, time_text
 from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.space import contents, is_full, space_advice
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
-from tallymq.proto.broker_logic.dead_letter_counts import totals_by_group
 
 PROBLEM, NOTICE = "problem", "notice"
 BEHIND_ENTRIES_MAX = 1_000

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from tallymq.proto.broker_logic.dead_letter_counts import DeadLetterCount, totals_by_group
+from tallymq._base.dead_letter_counts import DeadLetterCount, totals_by_group
 from tallymq.proto.broker_logic.handler_conflicts import HandlerConflict
 from tallymq.proto.broker_logic.lag import GroupLag
 from tallymq.proto.broker_logic.model import NodeAddress
