@@ -65,7 +65,11 @@ def node(status: NodeStatus) -> pb.NodeStatus:
 
 def node_report(report: NodeReport) -> pb.NodeReport:
     """Encode a node's report about itself."""
-    counts = [pb.DeadLetterCount(**vars(each)) for each in report.dead_letters or ()]
+    topics = dict(report.dead_letter_topics)
+    counts = [
+        pb.DeadLetterCount(group=name, messages=messages, topic=topics.get(name))
+        for name, messages in report.dead_letters or ()
+    ]
     expiry = report.certificate_expiry_ms
     return pb.NodeReport(
         version=report.version,

@@ -130,14 +130,16 @@ class NodeReport:
     rejects_new_replicas: bool
     group_lags: list[GroupLag]
     gateways: list[GatewayStatus]
-    dead_letters: Sequence[DeadLetterCount] | None = None
+    dead_letters: Sequence[tuple[str, int]] | None = None
     """Counts by group on the shards that it leads; None unless requested."""
+    dead_letter_topics: Sequence[tuple[str, str]] = ()
+    """The topic that has most of each group's dead letters. Older nodes could not decode it in `dead_letters`."""
     overload_stage: int = 0
     is_open: bool = False
     """Whether callers from other hosts may use it, or one of its gateways, without any credential."""
     warnings: Warnings = Warnings()
     cpu_ms: int = 0
-    state_bytes: int = 0
+    state_bytes: int | None = None
     disk: DiskStatus | None = None
     largest_topics: Sequence[TopicSpace] = ()
     """Empty unless the disk is nearly full."""
@@ -246,7 +248,12 @@ class NodeAdmin:
             report = NodeReport(report.version, *times, 0, 0, 0, "", {}, [], 0, 0, False, report.removed, False, [], [])
         elif report is not None:
             if with_dead_letters:
-                report = replace(report, dead_letters=await self._count_dead_letters())
+                totals = await self._count_dead_letters()
+                report = replace(
+                    report,
+                    dead_letters=[(each.group, each.messages) for each in totals],
+                    dead_letter_topics=[(each.group, each.topic) for each in totals],
+                )
             if report.write_error or report.free_bytes < NEARLY_FULL_FACTOR * report.free_bytes_min:
                 report = replace(report, largest_topics=await self._largest_topics.find())
         return found, report
