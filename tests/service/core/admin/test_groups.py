@@ -107,6 +107,7 @@ async def test_a_node_counts_dead_letters_of_its_led_shards_on_request(
     counted = (await instant.admin.GetNode(A.GetNodeRequest(counts_dead_letters=True), timeout=SECONDS)).report
     led = [shard for shard in topic.queue_shards if shard != away]
     assert [(each.group, each.messages) for each in counted.dead_letters.groups] == [(GROUP, len(led))]
+    assert counted.dead_letters.groups[0].topic == TOPIC
     assert not (await instant.admin.GetNode(A.GetNodeRequest(), timeout=SECONDS)).report.HasField("dead_letters")
     monkeypatch.setattr(admin_nodes, "GROUPS_COUNTED_MAX", 0)
     await instant.admin.GetNode(A.GetNodeRequest(counts_dead_letters=True), timeout=SECONDS)
