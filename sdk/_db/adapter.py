@@ -13,7 +13,8 @@ from typing import Any, TypeVar, cast
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db import errors
-from tallymq._db.guard import Hooks, undone
+from tallymq._db.guard import Hooks, Policy, undone
+from tallymq._db.guard.routing import Need, route
 from tallymq._db.steps import Rows, Statement
 from tallymq._extensions import load_extension
 from tallymq.exceptions import ConfigurationError
@@ -46,6 +47,7 @@ and cursors lack. For all other packages that attribute is `commit`.
 class Adapter(ABC):
     """The adapter for one database driver. With `is_async`, the methods return awaitables."""
 
+    package: str
     dialect: str
     is_async: bool
     needs_mark = False
@@ -94,6 +96,10 @@ class Adapter(ABC):
     def is_ambiguous(self, error: BaseException) -> bool:
         """Return whether a commit that raised this error may still have taken effect."""
         return errors.is_ambiguous(self.dialect, error)
+
+    def prepare(self, connection: Any, policy: Policy) -> None:
+        """Make the process-wide changes that a guard needs. The first call is slow, so it should precede BEGIN."""
+        route({self.package: Need.STATEMENTS if policy.only_watches else Need.ALL}, connection)
 
     @abstractmethod
     def hook(self, connection: Any, guard: Any) -> Hooks:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tallymq._db.guard.intercept import Overrides, route
+from tallymq._db.guard.intercept import Overrides
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {
@@ -98,9 +98,8 @@ def asyncpg_disable_cache(connection: Any) -> None:
         connection._stmt_cache_enabled = False
 
 
-def asyncpg_prepared_calls(statement_class: type, override: Callable[..., object]) -> Overrides:
+def asyncpg_prepared_calls(override: Callable[..., object]) -> Overrides:
     """Return an override of the method through which all of a connection's prepared statements run."""
-    route(statement_class, "_PreparedStatement__do_execute", connection_of=lambda statement: statement._connection)
     return {"cursor._PreparedStatement__do_execute": override}
 
 
@@ -114,8 +113,6 @@ def psycopg_command(connection: Any, sql: str) -> Any:
 
 def psycopg_calls(command: Callable[..., object], start: Callable[..., object]) -> Overrides:
     """Return overrides of the generators that send psycopg's own commands, and that precede each query of a cursor."""
-    cursors = sys.modules["psycopg._cursor_base"].BaseCursor
-    route(cursors, "_start_query", connection_of=lambda cursor: cursor.connection)
     return {"_exec_command": command, "cursor._start_query": start}
 
 

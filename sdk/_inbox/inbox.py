@@ -77,8 +77,8 @@ _VERDICTS = (Reject, RetryLater, HandlerTimeout)
 class Sender(Protocol):
     """The client's part in a handler's transaction: it collects and sends the messages that the handler publishes."""
 
-    intercepts: bool
-    """The client's `guard=`."""
+    policy: Policy
+    """What the client's settings ask of the guard."""
 
     def collect(self, adapter: Adapter, connection: object, guard: Guard) -> AbstractContextManager[object]:
         """Take the messages that are published on this connection during the block."""
@@ -193,7 +193,7 @@ class Inbox:
         self._duplicates = set()
         self._may_have_committed = False
         try:
-            yield from self._in_transaction(body)
+            yield from self._in_transaction(body, self._policy_for(messages))
         except Exception as error:
             yield from self._explain_failure(error, messages, is_group=len(calls) > 1)
             raise
@@ -217,12 +217,7 @@ class Inbox:
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
     ) -> Flow[Guard]:
         """Make the calls under a guard. Return the guard, which has stopped."""
-        policy = Policy(
-            intercepts=self._sender is None or self._sender.intercepts,
-            expects_rollbacks=self._expects_rollbacks,
-            is_shared=len(messages) > 1,
-        )
-        guard = Guard(adapter, connection, [], policy)
+        guard = Guard(adapter, connection, [], self._policy_for(messages))
         try:
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
@@ -255,6 +250,10 @@ class Inbox:
         self._adapt_to(guard)
         self._published = published
         return guard
+
+    def _policy_for(self, messages: Sequence[Message]) -> Policy:
+        policy = Policy() if self._sender is None else self._sender.policy
+        return policy._replace(expects_rollbacks=self._expects_rollbacks, is_shared=len(messages) > 1)
 
     def _set_cause(self, messages: Sequence[Message], number: int) -> None:
         message = messages[number]
@@ -347,14 +346,16 @@ class Inbox:
             yield from warn_if_different(self._group, messages[0])
         return is_new
 
-    def _in_transaction(self, body: Body) -> Flow[bool]:
+    def _in_transaction(self, body: Body, policy: Policy | None = None) -> Flow[bool]:
         """Run `body` in a transaction, and commit if it returns True. Retry after a conflict.
+
+        `policy` is that of the guard, if `body` creates one.
 
         Raises ConnectionLost if the connection broke, and SendFailed if the messages could not be stored for now.
         """
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
-                return (yield from self._try_transaction(body))
+                return (yield from self._try_transaction(body, policy))
             except _Repeat:
                 continue
             except Exception as error:
@@ -364,19 +365,21 @@ class Inbox:
             yield (asyncio.sleep if self._is_async else time.sleep)(
                 backoff_s(retry, CONFLICT_PAUSE_S_MIN, CONFLICT_PAUSE_S_MAX)
             )
-        return (yield from self._try_transaction(body))
+        return (yield from self._try_transaction(body, policy))
 
-    def _try_transaction(self, body: Body) -> Flow[bool]:
+    def _try_transaction(self, body: Body, policy: Policy | None) -> Flow[bool]:
         with self._source.around_transaction() as self._between_calls:
-            return (yield from self._transact(body))
+            return (yield from self._transact(body, policy))
 
-    def _transact(self, body: Body) -> Flow[bool]:
+    def _transact(self, body: Body, policy: Policy | None) -> Flow[bool]:
         adapter, connection = self._kept or (
             yield (self._source.open_async if self._is_async else self._source.open_blocking)()
         )
         self._kept = None
         self._published = None
         try:
+            if policy is not None:
+                adapter.prepare(connection, policy)
             yield adapter.begin(connection)
             self._cause.set()
             with self._cause.on(connection):

@@ -90,7 +90,7 @@ class BaseTransaction(Forkable):
             raise ConfigurationError("The transaction is not open.", hint="Use it inside the with block.")
 
     def _begin(self) -> Flow[None]:
-        yield from begin(self._work, intercepts=self._settings.guard)
+        yield from begin(self._work, self._transactions.policy)
         self._transactions.add(self._work)
 
     def _end(self, error: BaseException | None) -> Flow[None]:

@@ -13,7 +13,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Guard, guard_of
+from tallymq._db.guard import Guard, Policy, guard_of
 from tallymq._db.guard.intercept import unwrapped
 from tallymq._db.guard.swallowed import FailedPublish
 from tallymq._runtime import sending
@@ -58,7 +58,7 @@ class OpenTransactions:
     ) -> None:
         self._expected = expected if settings.transport.identifies_database and not by_status else None
         self._checked_topics = () if settings.has_relay else checked_topics
-        self.intercepts = settings.guard
+        self.policy = Policy.of(settings)
         self._drive = drive
         self._settings = settings
         self._outbox_group = settings.group if settings.mode == "outbox" else ""
@@ -117,7 +117,7 @@ class HandlerSender:
     def __init__(self, transactions: OpenTransactions, runtime: Runtime, *, inbox_is_checker: bool) -> None:
         self._transactions = transactions
         self._runtime = runtime
-        self.intercepts = transactions.intercepts
+        self.policy = transactions.policy
         self._is_verified = inbox_is_checker
         """Whether checks are known to look at the inbox's database."""
 

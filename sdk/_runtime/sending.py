@@ -111,7 +111,7 @@ class UnitOfWork:
         return execute(self.adapter, self.connection, statements)
 
 
-def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
+def begin(work: UnitOfWork, policy: Policy) -> Flow[None]:
     """Begin the transaction of a block, and guard it."""
     if guard_of(work.connection) or (yield work.adapter.in_transaction(work.connection)):
         raise ConfigurationError(
@@ -121,9 +121,10 @@ def begin(work: UnitOfWork, *, intercepts: bool) -> Flow[None]:
     # Open the runtime before BEGIN. Its startup probes need a connection, and after BEGIN this block may hold the last
     # connection of a pooler.
     yield OPEN
+    work.adapter.prepare(work.connection, policy)
     yield from begin_block(work.adapter, work.connection)
     try:
-        work.guard = Guard(work.adapter, work.connection, work.outgoing, Policy(intercepts), has_queried=False)
+        work.guard = Guard(work.adapter, work.connection, work.outgoing, policy, has_queried=False)
     except BaseException:
         yield from _roll_back(work)
         raise

@@ -13,7 +13,8 @@ from sqlalchemy.util import await_only
 from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import autocommit_of
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.guard import Guard, Hooks, Policy
+from tallymq._db.guard.routing import Need, route
 from tallymq._db.guard.undone import CAUSE_BEGIN
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
@@ -93,11 +94,15 @@ def _reject_session(connection: object) -> None:
 class SqlAlchemyAdapter(Adapter):
     """A blocking Connection or Session."""
 
+    package = "sqlalchemy"
     is_async = False
 
     def __init__(self, connection: Any) -> None:
         self._is_session = isinstance(connection, Session | AsyncSession)
-        self.dialect = known_dialect((connection.get_bind() if self._is_session else connection).dialect.name)
+        dialect = (connection.get_bind() if self._is_session else connection).dialect
+        self.dialect = known_dialect(dialect.name)
+        # An async dialect has a stand-in for its driver's module.
+        self._driver = getattr(dialect.dbapi, "__name__", dialect.driver).partition(".")[0]
         self._begun: object = None
         """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
         self._opened: Connection | None = None
@@ -142,6 +147,11 @@ class SqlAlchemyAdapter(Adapter):
     def may_be_nested(self, connection: Connection | Session) -> bool:
         """See `Adapter`."""
         return connection.in_nested_transaction()
+
+    def prepare(self, connection: Any, policy: Policy) -> None:
+        """See `Adapter`."""
+        if not policy.only_watches:
+            route({self.package: Need.ALL, self._driver: Need.BENEATH_ORM})
 
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Guard a connection or a session, blocking or async."""
@@ -199,6 +209,7 @@ def _blocking(connection: Connection | Session | AsyncConnection | AsyncSession)
 class AsyncSqlAlchemyAdapter(Adapter):
     """An AsyncConnection or AsyncSession. It runs the blocking adapter in SQLAlchemy's greenlet."""
 
+    package = "sqlalchemy"
     is_async = True
     expire = SqlAlchemyAdapter.expire
     is_joined = SqlAlchemyAdapter.is_joined
@@ -240,6 +251,10 @@ class AsyncSqlAlchemyAdapter(Adapter):
     async def is_undone(self, connection: AsyncConnection | AsyncSession) -> bool:
         """See `Adapter`."""
         return await connection.run_sync(self._blocking.is_undone)
+
+    def prepare(self, connection: Any, policy: Policy) -> None:
+        """See `Adapter`."""
+        self._blocking.prepare(connection, policy)
 
     def hook(self, connection: AsyncConnection | AsyncSession, guard: Guard) -> Hooks:
         """See `Adapter`."""

@@ -187,7 +187,8 @@ class Binding:
     def _queue(self, session: Session, pending: _Pending, message: _Published | FailedPublish) -> None:
         if not pending.stops:
             own = [connection for connection in _begun(session) if _is_for_markers(session, connection)]
-            pending.stops.append(follow(pending.savepoints, session, *own, may_end=not self._transactions.intercepts))
+            may_end = not self._transactions.policy.intercepts
+            pending.stops.append(follow(pending.savepoints, session, *own, may_end=may_end))
             if len(session.dispatch.before_commit) > 1 and not _is_ending(pending.root):
                 # Storing the messages flushes the session, and the application's listeners must see the unflushed
                 # objects first. A listener on the session itself runs after theirs.

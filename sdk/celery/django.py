@@ -11,6 +11,8 @@ from django.apps import apps
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from tallymq._db.adapter import adapter_of
+from tallymq._db.guard import Policy
 from tallymq.client import Tally
 from tallymq.django import atomic, publish, tally
 from tallymq.django.client import alias
@@ -53,8 +55,10 @@ class Django:
     @contextmanager
     def transaction(self, start: str = "delivery") -> Iterator[BaseDatabaseWrapper]:
         """Open a transaction, or a savepoint in the caller's."""
+        connection = connections[alias()]
+        adapter_of(connection).prepare(connection, Policy.of(tally().settings))
         with atomic():
-            yield connections[alias()]
+            yield connection
 
 
 DJANGO = Django()

@@ -146,7 +146,7 @@ class InboxTask(Task):  # type: ignore[misc]
         # Inside the caller's transaction, a real rollback would take the caller's work too.
         adapter = adapter_of(db)
         expects_rollbacks = self._rolls_back or adapter.may_be_nested(db)
-        policy = Policy(intercepts=database.client().settings.guard, expects_rollbacks=expects_rollbacks)
+        policy = Policy.of(database.client().settings)._replace(expects_rollbacks=expects_rollbacks)
         guard = Guard(adapter, db, [], policy)
         try:
             outcome = flows.run(guard.call(partial(_outcome_of, call)))

@@ -36,7 +36,8 @@ from sqlalchemy.orm import (
 )
 
 from tallymq._base.records import outgoing
-from tallymq._db.guard import guard_of
+from tallymq._db.adapter import adapter_of
+from tallymq._db.guard import Policy, guard_of
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session, async_sessionmaker
 from tallymq._sqlalchemy.dropped import is_reported_elsewhere
 from tallymq._sqlalchemy.events import listen, release_quietly
@@ -218,6 +219,7 @@ class Sessions:
                 elif session.in_transaction():
                     # The caller has only read. close() would detach its objects, and so lose its later changes.
                     session.commit()
+                adapter_of(session).prepare(session, Policy.of(self._tally.settings))
                 stack.enter_context(_new_transaction(session))
             stack.callback(self._of_task.reset, self._of_task.set(session))
             yield session

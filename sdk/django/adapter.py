@@ -13,10 +13,11 @@ from django.db.utils import IntegrityError
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter, driver_adapter_of
-from tallymq._db.guard import Guard, Hooks
+from tallymq._db.guard import Guard, Hooks, Policy
 from tallymq._db.guard.beneath import watch_beneath
 from tallymq._db.guard.checkpoints import Checkpoints
 from tallymq._db.guard.intercept import Stop, intercept, stop_all, unwrapped
+from tallymq._db.guard.routing import Need, route
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.databases.schema import known_dialect
 from tallymq.django.savepoints import Watcher
@@ -28,6 +29,7 @@ from tallymq.exceptions import ConfigurationError
 class DjangoAdapter(Adapter):
     """A connection of one alias. Its transactions are `atomic()` blocks of tallymq.django."""
 
+    package = "django"
     is_async = False
 
     def __init__(self, dialect: str) -> None:
@@ -64,6 +66,11 @@ class DjangoAdapter(Adapter):
     def savepoint(self, connection: BaseDatabaseWrapper) -> object:
         """Return a nested block."""
         return transaction.atomic(using=connection.alias)
+
+    def prepare(self, connection: Any, policy: Policy) -> None:  # noqa: ANN401 - Django's stubs lack `Database`
+        """See `Adapter`."""
+        if not policy.only_watches:
+            route({connection.Database.__name__.partition(".")[0]: Need.BENEATH_ORM})
 
     def hook(self, connection: BaseDatabaseWrapper, guard: Guard) -> Hooks:
         """Override commit() and rollback(), which Django would refuse inside a block."""

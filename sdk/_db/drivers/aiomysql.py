@@ -38,6 +38,7 @@ class _QuietCursor(aiomysql.Cursor):  # type: ignore[misc]  # aiomysql ships no 
 class AiomysqlAdapter(Adapter):
     """An async connection."""
 
+    package = "aiomysql"
     dialect = "mysql"
     is_async = True
     needs_mark = True

@@ -25,6 +25,7 @@ _SQLITE = SqliteAdapter()
 class AiosqliteAdapter(Adapter):
     """An async connection."""
 
+    package = "aiosqlite"
     dialect = "sqlite"
     is_async = True
     needs_mark = True

@@ -26,6 +26,7 @@ _is_checked = ContextVar("tallymq has checked this call of execute()", default=F
 class AsyncpgAdapter(Adapter):
     """An async connection, or a pool's proxy of one."""
 
+    package = "asyncpg"
     dialect = "postgresql"
     is_async = True
 
@@ -95,7 +96,7 @@ class AsyncpgAdapter(Adapter):
             **dict.fromkeys(_QUERIES, checking(guard)),
             **dict.fromkeys(_WRITES, noting(guard, UNKNOWN_WRITE)),
             "copy_from_query": noting(guard),
-            **patches.asyncpg_prepared_calls(asyncpg.prepared_stmt.PreparedStatement, run_prepared),
+            **patches.asyncpg_prepared_calls(run_prepared),
             "execute": execute,
             "executemany": execute_many,
             "cursor": cursor,

@@ -19,6 +19,7 @@ _TRANSACTION_IN_PROGRESS = 1568
 class MysqlclientAdapter(BlockingMySqlAdapter):
     """A blocking connection. Its type is Any because the driver's stubs leave its methods untyped."""
 
+    package = "MySQLdb"
     connection_class = Connection
     cursor_class = Cursor
 

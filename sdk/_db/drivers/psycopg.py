@@ -16,7 +16,7 @@ from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Guard, Hooks, Observer
 from tallymq._db.guard.control import UNKNOWN_CALL
-from tallymq._db.guard.intercept import intercept, route, unwrapped
+from tallymq._db.guard.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("psycopg")
@@ -34,6 +34,7 @@ _autocommit_before: weakref.WeakKeyDictionary[Blocking | Async, bool] = weakref.
 class PsycopgAdapter(Adapter):
     """A blocking connection."""
 
+    package = "psycopg"
     dialect = "postgresql"
     is_async = False
 
@@ -101,8 +102,6 @@ class PsycopgAdapter(Adapter):
             return plain(query)
 
         base = psycopg.AsyncConnection if self.is_async else psycopg.Connection
-        cursor = psycopg.AsyncCursor if self.is_async else psycopg.Cursor
-        route(cursor, "execute", connection_of=lambda each: each.connection)
         overrides = {**guard.overrides(), **patches.psycopg_calls(command, start)}
         overrides["cursor.execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
         if isinstance(guard, Guard) and not guard.only_watches:
@@ -131,6 +130,7 @@ class PsycopgAdapter(Adapter):
 class AsyncPsycopgAdapter(Adapter):
     """An async connection."""
 
+    package = "psycopg"
     dialect = "postgresql"
     is_async = True
     in_transaction = PsycopgAdapter.in_transaction

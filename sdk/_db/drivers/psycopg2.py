@@ -15,7 +15,7 @@ from tallymq._db import patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Hooks, Observer, noting
 from tallymq._db.guard.control import UNKNOWN_CALL, UNKNOWN_WRITE
-from tallymq._db.guard.intercept import intercept, route, unwrapped
+from tallymq._db.guard.intercept import intercept, unwrapped
 from tallymq._db.guard.undone import CAUSE_BEGIN
 from tallymq._db.steps import Rows, Statement, with_style
 from tallymq.exceptions import ConfigurationError
@@ -34,6 +34,7 @@ _WITHOUT_SQL = {
 class Psycopg2Adapter(Adapter):
     """A blocking connection."""
 
+    package = "psycopg2"
     dialect = "postgresql"
     is_async = False
 
@@ -88,7 +89,7 @@ class Psycopg2Adapter(Adapter):
         return CAUSE_BEGIN
 
     def hook(self, connection: Connection, guard: Observer) -> Hooks:
-        """Route the methods of the driver's connection and cursor classes, which the methods of any subclass call."""
+        """Override the routed methods of connections and cursors, which the methods of any subclass call."""
 
         def execute(plain: Any, query: object, *others: object, **named: object) -> object:
             text = query.as_string(plain.__self__) if isinstance(query, Composable) else query
@@ -96,11 +97,9 @@ class Psycopg2Adapter(Adapter):
             return guard.run(guard.statement(text, lambda sql: plain(sql, *others, **named), parameters))
 
         overrides = {**guard.overrides(), "cursor.execute": execute}
-        writes = _WITHOUT_SQL if "commit" in overrides else {}
-        if writes:
-            overrides |= {f"cursor.{name}": noting(guard, sql) for name, sql in writes.items()}
+        if "commit" in overrides:
+            overrides |= {f"cursor.{name}": noting(guard, sql) for name, sql in _WITHOUT_SQL.items()}
             overrides["lobject"] = noting(guard)
-        route(extensions.cursor, "execute", *writes, connection_of=lambda cursor: cursor.connection)
         stop = intercept(connection, overrides, Connection)
         return Hooks(stop, lambda: connection.info.transaction_status != extensions.TRANSACTION_STATUS_IDLE)
 

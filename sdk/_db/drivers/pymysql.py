@@ -15,6 +15,7 @@ from tallymq._db.drivers.mysql import BlockingMySqlAdapter
 class PyMySqlAdapter(BlockingMySqlAdapter):
     """A blocking connection."""
 
+    package = "pymysql"
     connection_class = Connection
     cursor_class = Cursor
 

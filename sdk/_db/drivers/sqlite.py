@@ -10,7 +10,7 @@ from tallymq._base.flows import Flow
 from tallymq._db.adapter import Adapter
 from tallymq._db.guard import Hooks, Observer, checking, noting
 from tallymq._db.guard.control import Kind, parts_of
-from tallymq._db.guard.intercept import intercept, route, unwrapped
+from tallymq._db.guard.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement
 
 _QUERIES = ("execute", "executemany")
@@ -61,6 +61,7 @@ def run_script(script: str, execute: Callable[[str], Any], commit: Callable[[], 
 class SqliteAdapter(Adapter):
     """A blocking connection of the standard library."""
 
+    package = "sqlite3"
     dialect = "sqlite"
     is_async = False
     needs_mark = True
@@ -87,7 +88,7 @@ class SqliteAdapter(Adapter):
             connection.execute("BEGIN IMMEDIATE")
 
     def hook(self, connection: sqlite3.Connection, guard: Observer) -> Hooks:
-        """Route the methods of the driver's two classes. The application keeps its authorizer and trace callback."""
+        """Override the routed methods. The application keeps its authorizer and trace callback."""
         inner = unwrapped(connection)
         endings = guard.overrides()
 
@@ -113,12 +114,10 @@ class SqliteAdapter(Adapter):
             # The connection's own shortcuts would bypass the cursor's methods.
             return lambda _plain, *arguments: getattr(sqlite3.Connection.cursor(inner), name)(*arguments)
 
-        route(sqlite3.Cursor, *_QUERIES, connection_of=lambda cursor: cursor.connection)
         overrides = dict(endings)
         for name in _QUERIES:
             overrides |= {name: on_new_cursor(name), f"cursor.{name}": checking(guard)}
         if "commit" in endings:
-            route(sqlite3.Cursor, "executescript", connection_of=lambda cursor: cursor.connection)
             overrides |= {"cursor.executescript": execute_script, "blobopen": noting(guard)}
         if "close" in endings:
             # Settings are not postponed beneath an ORM, whose commit would not apply them.

@@ -11,6 +11,7 @@ from tallymq._db.guard.control import WRITES, Kind, parts_of
 from tallymq._db.guard.guard import Guard
 from tallymq._db.guard.hooks import NO_HOOKS, Guardable, Run, leave
 from tallymq._db.guard.intercept import Overrides, Stop
+from tallymq._db.guard.routing import Need, route
 from tallymq._db.guard.undone import undone
 
 
@@ -18,6 +19,8 @@ def watch_beneath(guard: Guard, adapter: Guardable | None, connection: object) -
     """Report to an ORM's guard what runs on the driver's connection, if the client has an adapter for that."""
     if adapter is None:
         return lambda: None
+    # `prepare` has done this, unless the ORM knows the driver under another name.
+    route({adapter.package: Need.BENEATH_ORM}, connection)
     return _Beneath(guard, adapter, connection).stop
 
 

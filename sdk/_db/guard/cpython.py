@@ -9,16 +9,22 @@ from __future__ import annotations
 import ctypes
 import gc
 import inspect
-import itertools
-import operator
+import logging
+import sys
 from collections.abc import Mapping
 from ctypes import c_char, c_char_p, c_int, c_void_p
-from types import BuiltinMethodType, MethodType
+from types import MethodType
 from typing import Any
 
+from tallymq._base.call_sites import call_site
+from tallymq._db.guard import stored_methods
+from tallymq._db.guard.intercept import is_immutable
 from tallymq.exceptions import ConfigurationError
 
-_IMMUTABLE_TYPE = 1 << 8
+_WITHOUT_GIL = (
+    "%s:%d: without the GIL, the client cannot guard %s where the program has stored it before this first transaction. "
+    "Inside blocks and handlers, call such methods through their object"
+)
 _METH_VARARGS_AND_KEYWORDS = 3
 _HEADER = ("header", c_char * object.__basicsize__)
 
@@ -35,33 +41,20 @@ class _PyMethodDef(ctypes.Structure):
     _fields_ = (("ml_name", c_char_p), ("ml_meth", c_void_p), ("ml_flags", c_int), ("ml_doc", c_char_p))
 
 
-def is_immutable(kind: type) -> bool:
-    """Return whether Python refuses to assign a class's attributes, and the `__class__` of its instances."""
-    return bool(kind.__flags__ & _IMMUTABLE_TYPE)
-
-
-def replace(kind: type, replacements: Mapping[str, Any]) -> None:
-    """Replace attributes of a class for the whole process. Methods that are bound already call the replacements too.
-
-    This visits every object that the garbage collector tracks, so it takes about as long as a full collection.
-    """
-    originals = {name: inspect.getattr_static(kind, name) for name in replacements}
-    for name, value in replacements.items():
+def replace(replacements: Mapping[tuple[type, str], Any], connection: object = None) -> None:
+    """Replace attributes, by class and name, for the whole process. Methods that are bound already follow."""
+    originals = {key: inspect.getattr_static(*key) for key in replacements}
+    for (kind, name), value in replacements.items():
         _assign(kind, name, value)
-    for method in _bound_methods():
-        owner = method.__self__
-        if kind in type(owner).__mro__:
-            for name, original in originals.items():
-                if callable(original) and hasattr(original, "__get__") and method == original.__get__(owner, kind):
-                    _rebind(method, replacements[name])
+    for method in stored_methods.candidates(originals, connection):
+        for (kind, name), original in originals.items():
+            if _is_bound_form(method, kind, original):
+                _rebind(method, replacements[kind, name])
 
 
-def _bound_methods() -> list[Any]:
-    # No bytecode, and so no other thread, may run while the list of all objects exists. The list refers to tuples that
-    # other threads are still building, and CPython refuses to resize such a tuple.
-    objects = itertools.chain.from_iterable(map(operator.call, [gc.get_objects]))
-    callables = list(filter(callable, objects))
-    return [each for each in callables if type(each) is MethodType or type(each) is BuiltinMethodType]
+def _is_bound_form(method: Any, kind: type, original: Any) -> bool:
+    can_bind = kind in type(method.__self__).__mro__ and callable(original) and hasattr(original, "__get__")
+    return can_bind and method == original.__get__(method.__self__, kind)
 
 
 def _assign(kind: type, name: str, value: object) -> None:
@@ -75,6 +68,10 @@ def _assign(kind: type, name: str, value: object) -> None:
 
 
 def _rebind(method: Any, function: Any) -> None:
+    if not getattr(sys, "_is_gil_enabled", lambda: True)():
+        # Another thread could call the method while its fields change, and crash the interpreter.
+        call_site().log_once(logging.WARNING, _WITHOUT_GIL, method.__qualname__)
+        return
     if type(method) is MethodType:
         _exchange(method, _PyMethodObject, "im_func", method.__func__, function)
         return

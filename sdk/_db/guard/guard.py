@@ -57,6 +57,7 @@ class Guard:
     def __init__(
         self, adapter: Guardable, connection: object, queue: list[Any], policy: Policy, *, has_queried: bool = True
     ) -> None:
+        adapter.prepare(connection, policy)
         self.run: Run = flows.run_async if adapter.is_async else flows.run
         self.only_watches = policy.only_watches
         self.messages = Messages(queue)

@@ -10,6 +10,7 @@ from tallymq._base.flows import Flow
 from tallymq._db.guard.checkpoints import Checkpoints
 from tallymq._db.guard.control import UNKNOWN_CALL
 from tallymq._db.guard.intercept import Overrides, Stop
+from tallymq._db.guard.policy import Policy
 from tallymq._db.steps import Statement
 
 Run = Callable[[Flow[Any]], Any]
@@ -51,12 +52,15 @@ class Observer(Protocol):
 class Guardable(Protocol):
     """What a guard needs of an adapter."""
 
+    package: str
     dialect: str
     is_async: bool
 
     def execute(self, connection: Any, statement: Statement) -> Any: ...
 
     def mark(self) -> Statement | None: ...
+
+    def prepare(self, connection: Any, policy: Policy) -> None: ...
 
     def hook(self, connection: Any, guard: Any) -> Hooks: ...
 

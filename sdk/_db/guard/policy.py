@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from tallymq._base.settings import Settings
+
 
 class Policy(NamedTuple):
     """The options of one guard."""
@@ -16,6 +18,11 @@ class Policy(NamedTuple):
     """Whether the transaction holds the inbox rows of several messages. A real commit would mark them all as done, so
     whatever may cause a commit is refused, even with `guard=False`.
     """
+
+    @classmethod
+    def of(cls, settings: Settings) -> Policy:
+        """Return what a client's settings ask for."""
+        return cls(intercepts=settings.guard)
 
     @property
     def only_watches(self) -> bool:
