@@ -14,7 +14,7 @@ from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.records import outgoing, published
-from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec
 from tallymq._db.tables import is_missing_table
@@ -82,7 +82,7 @@ class AsyncTally(Registry):
         forwarding: Forwarding | None = None,
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
-        guard: bool = True,
+        guard: GuardMode = True,
     ) -> None:
         settings = settings_of(
             url,

@@ -13,7 +13,7 @@ from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run
 from tallymq._base.records import outgoing, published
-from tallymq._base.settings import Forwarding, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
 from tallymq._consume.options import pull_spec
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -82,8 +82,10 @@ class Tally(Registry):
         credential_file: A file that holds the key or JWT instead, and may be replaced while the client runs. Without
             either argument, TALLYMQ_CREDENTIAL or TALLYMQ_CREDENTIAL_FILE is used.
         guard: Whether a commit that the program makes inside a `transaction()` block or a handler is postponed until
-            the block or handler ends. With False such a commit is real, so a failure after it can separate a change
-            from its message or its inbox row: see docs/guides/transactions.md.
+            the block or handler ends. True changes methods of the driver for the whole process. "connection" changes
+            only the connection or session at hand, and fails where that is not enough. With False such a commit is
+            real, so a failure after it can separate a change from its message or its inbox row. See
+            docs/guides/transactions.md.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -119,7 +121,7 @@ class Tally(Registry):
         forwarding: Forwarding | None = None,
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
-        guard: bool = True,
+        guard: GuardMode = True,
     ) -> None:
         settings = settings_of(
             url,

@@ -19,6 +19,7 @@ from tallymq.types import Encoder, Tls, duration_ms
 Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
+GuardMode = bool | Literal["connection"]
 OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 FALLBACKS = ("", "outbox")
@@ -63,8 +64,8 @@ class Settings:
     on_rejected: OnRejected = "wait"
     service: str = ""
     """The default of `group`, and of the groups of consumers."""
-    guard: bool = True
-    """Whether a commit inside a block or a handler is postponed until the block or handler ends."""
+    guard: GuardMode = True
+    """Whether a commit inside a block or a handler is postponed until its end, and what may be changed to do so."""
 
     @property
     def has_relay(self) -> bool:
@@ -106,9 +107,9 @@ def _check_encoder(encoder: object) -> None:
         )
 
 
-def _check_flag(name: str, value: object) -> None:
-    if not isinstance(value, bool):
-        raise ConfigurationError(f"{name} is True or False, not {value!r}.")
+def _check_guard(guard: object) -> None:
+    if not isinstance(guard, bool) and guard != "connection":
+        raise ConfigurationError(f'guard is True or False, or "connection", not {guard!r}.')
 
 
 def check_seconds(name: str, value: object) -> None:
@@ -196,7 +197,7 @@ def settings_of(
     inbox_keep: object = None,
     on_rejected: OnRejected = "wait",
     service: str = "",
-    guard: bool = True,
+    guard: GuardMode = True,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     check_seconds("timeout_s", timeout_s)
@@ -220,7 +221,7 @@ def settings_of(
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
-    _check_flag("guard", guard)
+    _check_guard(guard)
     url, forwarding = _trimmed(url), _forwarding_of(forwarding)
     transport = transport_of(url)
     return Settings(

@@ -10,10 +10,12 @@ import contextlib
 import pkgutil
 import re
 import sys
+import threading
+import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tallymq._db.guard.intercept import Overrides
+from tallymq._db.guard.intercept import Overrides, intercept_cursor
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {
@@ -30,7 +32,12 @@ _NEEDS = {
     "psycopg": (
         (3, 1),
         (4, 0),
-        ["psycopg:Connection._exec_command", "psycopg._cursor_base:BaseCursor._start_query", "psycopg:Connection.wait"],
+        [
+            "psycopg:Connection._exec_command",
+            "psycopg._cursor_base:BaseCursor._start_query",
+            "psycopg:Connection._start_query",
+            "psycopg:Connection.wait",
+        ],
     ),
     "psycopg2": ((2, 9), (3, 0), []),
     "sqlalchemy": (
@@ -98,9 +105,14 @@ def asyncpg_disable_cache(connection: Any) -> None:
         connection._stmt_cache_enabled = False
 
 
-def asyncpg_prepared_calls(override: Callable[..., object]) -> Overrides:
+def asyncpg_prepared_calls(prefix: str, override: Callable[..., object]) -> Overrides:
     """Return an override of the method through which all of a connection's prepared statements run."""
-    return {"cursor._PreparedStatement__do_execute": override}
+    return {f"{prefix}_PreparedStatement__do_execute": override}
+
+
+def asyncpg_intercept_prepared(statement: object, connection: object) -> object:
+    """Call `intercept_cursor` for a prepared statement."""
+    return intercept_cursor(statement, connection, type(statement), "_connection")
 
 
 # psycopg
@@ -111,12 +123,20 @@ def psycopg_command(connection: Any, sql: str) -> Any:
     return connection.wait(connection._exec_command(sql))
 
 
-def psycopg_calls(command: Callable[..., object], start: Callable[..., object]) -> Overrides:
+def psycopg_calls(prefix: str, command: Callable[..., object], start: Callable[..., object]) -> Overrides:
     """Return overrides of the generators that send psycopg's own commands, and that precede each query of a cursor."""
-    return {"_exec_command": command, "cursor._start_query": start}
+    return {"_exec_command": command, f"{prefix}_start_query": start}
+
+
+def psycopg_any_query(override: Callable[..., object]) -> Overrides:
+    """Return an override of the connection's generator that every cursor runs before a query, right after its own."""
+    return {"_start_query": override}
 
 
 # SQLAlchemy
+
+_patched_classes: set[type] = set()
+_patching = threading.Lock()
 
 
 @contextlib.contextmanager
@@ -138,17 +158,37 @@ def sqlalchemy_all_listeners(target: Any) -> list[object]:
 
 
 def patch_sqlalchemy_errors(connection_class: Any, note: Callable[[Any, BaseException, Any], None]) -> None:
-    """Call `note` for each driver error.
+    """Call `note` for each driver error in the process. A second call does nothing.
 
     A `handle_error` listener would not do: it is skipped if an earlier listener of the application raises.
     """
+    if connection_class in _patched_classes:
+        return
     plain = connection_class._handle_dbapi_exception
 
     def handle(connection: object, error: BaseException, statement: object, *others: object, **named: object) -> None:
         note(connection, error, statement)
         plain(connection, error, statement, *others, **named)
 
-    connection_class._handle_dbapi_exception = handle
+    with _patching:
+        if connection_class not in _patched_classes:
+            connection_class._handle_dbapi_exception = handle
+            _patched_classes.add(connection_class)
+
+
+def patch_errors_of(connection: Any, note: Callable[[Any, BaseException, Any], None]) -> None:
+    """Like `patch_sqlalchemy_errors`, for one connection, unless its class is patched."""
+    # A cycle would keep a connection that the program has dropped from returning to its pool.
+    reference = weakref.ref(connection)
+
+    def handle(error: BaseException, statement: object, *others: object, **named: object) -> None:
+        target: Any = reference()
+        if not _patched_classes:
+            note(target, error, statement)
+        type(target)._handle_dbapi_exception(target, error, statement, *others, **named)
+
+    if not _patched_classes:
+        connection._handle_dbapi_exception = handle
 
 
 def sqlalchemy_is_busy(transaction: Any) -> bool:

@@ -20,7 +20,7 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard, Policy
-from tallymq._db.guard.undone import Undone, forbid_commit
+from tallymq._db.guard.undone import EndedOutOfSight, Undone, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
@@ -210,6 +210,9 @@ class Inbox:
             if is_group:
                 raise EndedByHandler from error
             log.error(_FAILED_AFTER_COMMIT, self._group, messages[0].id, type(error).__name__)
+        if isinstance(error, EndedOutOfSight):
+            # Each retry would repeat whatever the handler has committed without its inbox row.
+            raise Reject(str(error)) from error
         if isinstance(error, Held) and len(messages) > 1:
             raise SplitBatch from error
 
@@ -219,6 +222,7 @@ class Inbox:
         """Make the calls under a guard. Return the guard, which has stopped."""
         guard = Guard(adapter, connection, [], self._policy_for(messages))
         try:
+            yield from guard.start()
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
             ):

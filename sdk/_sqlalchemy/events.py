@@ -150,6 +150,7 @@ def listen(connection: Connection) -> None:
     """Add the listeners to a connection, once."""
     if connection not in _followed:
         _followed[connection] = []
+        note_errors_of(connection)
         event.listen(connection, "before_cursor_execute", _check, retval=True)
         event.listen(connection, "after_cursor_execute", _executed)
         event.listen(connection, "commit", _before_commit)
@@ -242,7 +243,14 @@ def _note_undone(connection: Connection, error: BaseException, statement: object
         _undone.add(transaction)
 
 
-patches.patch_sqlalchemy_errors(Connection, _note_undone)
+def note_all_errors() -> None:
+    """Note the driver's errors on every connection of the process."""
+    patches.patch_sqlalchemy_errors(Connection, _note_undone)
+
+
+def note_errors_of(connection: Connection) -> None:
+    """Note the driver's errors on one connection."""
+    patches.patch_errors_of(connection, _note_undone)
 
 
 def _require_alive(connection: Connection) -> None:

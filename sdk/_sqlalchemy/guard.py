@@ -225,7 +225,7 @@ class _SessionCheckpoints(Checkpoints):
         self._nested: SessionTransaction | None = None
         self._unreleased: set[SessionTransaction] = set()
         """Checkpoints that await their release. A savepoint of the application keeps the earlier ones open."""
-        self._listeners = CommitListeners(session, lambda: guard.history.message_count)
+        self._listeners = CommitListeners(session, guard)
         self._is_outermost = not session.in_nested_transaction()
 
     @property

@@ -8,13 +8,13 @@ from __future__ import annotations
 import contextlib
 import logging
 import weakref
-from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy.orm import InstanceState, Session
 
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import patches
+from tallymq._db.guard import Guard
 from tallymq._sqlalchemy.events import on_end
 from tallymq._sqlalchemy.listener_inputs import ListenerInputs
 
@@ -36,9 +36,9 @@ def of_application(listeners: Any) -> list[Any]:
 class CommitListeners:
     """The listeners of a session's commits, during one guarded transaction."""
 
-    def __init__(self, session: Session, count_messages: Callable[[], int]) -> None:
+    def __init__(self, session: Session, guard: Guard) -> None:
         self._session = session
-        self._count_messages = count_messages
+        self._guard = guard
         self.have_run = False
         self._inputs: ListenerInputs | None = None
         """Set if a needless further run might publish a message again, or overwrite what `after_commit` needs."""
@@ -66,13 +66,14 @@ class CommitListeners:
             return
         if self.have_run and self.are_paired:
             _site_of(listeners[0]).log_once(logging.WARNING, _OUT_OF_STEP)
-        messages = self._count_messages()
+        messages = self._guard.history.message_count
         for listener in listeners:
             listener(session)
-        has_published = self._count_messages() > messages
+        has_published = self._guard.history.message_count > messages
         session.flush()
         self.have_run = True
-        self._inputs = ListenerInputs(session, listeners) if has_published or self.are_paired else None
+        searched = listeners if self._guard.policy.is_process_wide else []
+        self._inputs = ListenerInputs(session, searched) if has_published or self.are_paired else None
         if of_application(session.dispatch.after_commit):
             for state in session.identity_map.all_states():
                 loaded = {name: value for name, value in state.dict.items() if name in state.manager}

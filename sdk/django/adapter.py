@@ -14,7 +14,7 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter, driver_adapter_of
 from tallymq._db.guard import Guard, Hooks, Policy
-from tallymq._db.guard.beneath import watch_beneath
+from tallymq._db.guard.beneath import sight_above, watch_beneath
 from tallymq._db.guard.checkpoints import Checkpoints
 from tallymq._db.guard.intercept import Stop, intercept, stop_all, unwrapped
 from tallymq._db.guard.routing import Need, route
@@ -32,8 +32,10 @@ class DjangoAdapter(Adapter):
     package = "django"
     is_async = False
 
-    def __init__(self, dialect: str) -> None:
+    def __init__(self, dialect: str, driver: str) -> None:
         self.dialect = dialect
+        self.sight_without_routes = sight_above(driver)
+        self._driver = driver
         self._has_committed = False
         self._driver_connection: object = None
         """The driver's connection on which `begin` opened the transaction."""
@@ -67,10 +69,10 @@ class DjangoAdapter(Adapter):
         """Return a nested block."""
         return transaction.atomic(using=connection.alias)
 
-    def prepare(self, connection: Any, policy: Policy) -> None:  # noqa: ANN401 - Django's stubs lack `Database`
+    def prepare(self, connection: BaseDatabaseWrapper, policy: Policy) -> None:
         """See `Adapter`."""
-        if not policy.only_watches:
-            route({connection.Database.__name__.partition(".")[0]: Need.BENEATH_ORM})
+        if policy.is_process_wide and not policy.only_watches:
+            route({self._driver: Need.BENEATH_ORM})
 
     def hook(self, connection: BaseDatabaseWrapper, guard: Guard) -> Hooks:
         """Override commit() and rollback(), which Django would refuse inside a block."""
@@ -162,4 +164,5 @@ def adapter_for(connection: BaseDatabaseWrapper) -> Adapter:
             f'The database {connection.alias!r} has "autocommit" in its OPTIONS, which breaks Django\'s transactions.',
             hint="Remove that option: Django controls SQLite's transactions itself.",
         )
-    return DjangoAdapter(dialect)
+    module = connection.Database  # type: ignore[attr-defined]  # every backend has it, but the stubs lack it
+    return DjangoAdapter(dialect, driver=getattr(module, "__name__", "").partition(".")[0])

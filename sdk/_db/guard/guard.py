@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -11,7 +12,7 @@ from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.guard.attempt import Attempt
 from tallymq._db.guard.history import History
-from tallymq._db.guard.hooks import Guardable, Run, leave
+from tallymq._db.guard.hooks import UNHOOKED, Guardable, Run, Sight, leave, sight_of
 from tallymq._db.guard.intercept import Overrides
 from tallymq._db.guard.link import Link, key_of
 from tallymq._db.guard.messages import Messages
@@ -19,7 +20,8 @@ from tallymq._db.guard.policy import Policy
 from tallymq._db.guard.state import State, Status
 from tallymq._db.guard.statements import Statements
 from tallymq._db.guard.transaction import Transaction
-from tallymq._db.guard.undone import explain_open_transaction
+from tallymq._db.guard.undone import explain_forbidden_commit, explain_open_transaction
+from tallymq._db.guard.unseen import QueueLength, Witness
 
 _guards: dict[int, Guard] = {}
 """The active guards, by the key of their connection."""
@@ -59,12 +61,16 @@ class Guard:
     ) -> None:
         adapter.prepare(connection, policy)
         self.run: Run = flows.run_async if adapter.is_async else flows.run
+        self.policy = policy
         self.only_watches = policy.only_watches
         self.messages = Messages(queue)
         self.attempt = Attempt(policy)
         self.link = Link(adapter, connection)
+        self.sight = sight_of(adapter, policy)
+        self._witness = None if self.sight is Sight.EVERYTHING else Witness(self.link, self.sight)
+        self._queue_length = QueueLength(self.link, queue) if self.sight is Sight.NOTHING else None
         # The adapter needs the parts above, and provides an ORM's checkpoints to the parts below.
-        self.link.hooks = adapter.hook(connection, self)
+        self.link.hooks = UNHOOKED if self.sight is Sight.NOTHING else adapter.hook(connection, self)
         self.transaction = Transaction(self.link, policy, self.attempt, has_queried=has_queried)
         self.statements = Statements(self.link, self.transaction, self.messages, only_watches=self.only_watches)
         _guards[self.link.key] = self
@@ -94,14 +100,29 @@ class Guard:
     @property
     def may_have_committed(self) -> bool:
         """Whether the application may have committed out of the guard's reach."""
-        return self.only_watches or self.state.has_called_procedure
+        if self.only_watches or self.state.has_called_procedure:
+            return True
+        if self.policy.is_process_wide or self.policy.is_shared:
+            return False
+        return self.sight is Sight.NOTHING or self.state.has_ended
 
     # For the owner of the transaction
+
+    def start(self) -> Flow[None]:
+        """Before the application's code, have the database watch for what the hooks cannot see."""
+        if self.sight is Sight.NOTHING and self.link.dialect == "sqlite":
+            # Unlike PostgreSQL, SQLite cannot be made to refuse the commit.
+            self.transaction.require_single("A commit that no hook can see")
+        if self._witness is not None:
+            yield from self._witness.set()
 
     def add(self, message: object) -> None:
         """Queue a message."""
         self.history.published()
-        self.messages.queue.append(message)
+        if self._queue_length is None:
+            self.messages.queue.append(message)
+        else:
+            self._queue_length.add(message)
 
     def note_message(self) -> None:
         """Record a message that a bound session or Django has queued."""
@@ -140,14 +161,24 @@ class Guard:
 
     def settle(self) -> Flow[None]:
         """After `stop`, make the list of messages final. Raise if the transaction must not commit."""
+        if self.link.adapter.is_async and not self.policy.is_process_wide:
+            # asyncpg reports the statement of a stored method only on the next turn of the loop.
+            yield asyncio.sleep(0)
+        if self._queue_length is not None:
+            self._queue_length.settle()
         self.messages.seal()
         self.transaction.require_committable(has_messages=bool(self.messages.queue))
         self.attempt.report()
         self.messages.report()
         yield from self.transaction.settle()
+        # A real rollback that the hooks have seen has removed the witness too.
+        if self._witness is not None and not self.attempt.lacked_checkpoint:
+            yield from self._witness.require()
 
     def explain(self, error: BaseException) -> None:
-        """Add a note about `guard=False` to an error of the application, if a real commit would have avoided it."""
+        """Add a note to an error of the application that a real commit would have avoided."""
+        if self.sight is Sight.NOTHING:
+            explain_forbidden_commit(error)
         if self.history.has_committed:
             explain_open_transaction(error)
 

@@ -12,6 +12,8 @@ class Policy(NamedTuple):
 
     intercepts: bool = True
     """False for the client's `guard=False`."""
+    is_process_wide: bool = True
+    """False for `guard="connection"`, which routes no method."""
     expects_rollbacks: bool = False
     """Whether a call may roll back before its first commit, and so needs a checkpoint at its start."""
     is_shared: bool = False
@@ -22,7 +24,7 @@ class Policy(NamedTuple):
     @classmethod
     def of(cls, settings: Settings) -> Policy:
         """Return what a client's settings ask for."""
-        return cls(intercepts=settings.guard)
+        return cls(intercepts=bool(settings.guard), is_process_wide=settings.guard != "connection")
 
     @property
     def only_watches(self) -> bool:

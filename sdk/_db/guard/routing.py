@@ -20,7 +20,7 @@ from types import FunctionType, MethodDescriptorType
 from typing import Any, NamedTuple
 
 from tallymq._db.guard import cpython
-from tallymq._db.guard.intercept import active_overrides, is_immutable, unwrapped
+from tallymq._db.guard.intercept import ROUTED_CURSOR, active_overrides, is_immutable, unwrapped
 
 
 class Need(enum.IntEnum):
@@ -145,7 +145,7 @@ def _is_plain(method: object) -> bool:
 def _routed_form(kind: type, name: str, connection_attribute: str) -> object:
     plain = inspect.getattr_static(kind, name)
     if connection_attribute:
-        return _dispatching(f"cursor.{name}", plain, operator.attrgetter(connection_attribute))
+        return _dispatching(ROUTED_CURSOR + name, plain, operator.attrgetter(connection_attribute))
     if hasattr(plain, "__set__"):
         # The override of a property gets a function that reads or assigns it.
         access = _dispatching(name, lambda self, *value: plain.__set__(self, *value) if value else plain.__get__(self))

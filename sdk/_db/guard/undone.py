@@ -27,6 +27,11 @@ CAUSE_BEGIN = Statement("SHOW transaction_isolation")
 MYSQL_GIVES_UP = {1020, 1206, 1213}
 """The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
 _WITHOUT_GUARD = "With the client's guard=False, commits are real."
+_FORBIDDEN_COMMIT = "COMMIT is left to TallyMQ"
+_OUT_OF_SIGHT = (
+    'guard="connection" cannot intercept the connections of sqlite3 and psycopg2, or a method that was stored earlier. '
+    "Remove the commit(), rollback() or `with connection:`, or use guard=True."
+)
 _NEEDS_NEW_TRANSACTION = {"25001", "42P03", 1568}
 """An active transaction and a duplicate cursor on PostgreSQL, and a transaction in progress on MySQL."""
 _NEEDS_NEW_TRANSACTION_TEXT = re.compile("(inside|within) a transaction|transaction status INTRANS")
@@ -52,10 +57,10 @@ def need_mark() -> Plain:
 def forbid_commit(cursor: str) -> str:
     """Return a statement after which PostgreSQL's COMMIT fails, until this cursor is closed.
 
-    COMMIT runs the cursor's query, which fails on purpose; random() keeps the planner from running it earlier. A block
-    cannot begin with this statement, because the isolation level could then no longer be chosen.
+    COMMIT runs the cursor's query, which fails on purpose; random() keeps the planner from running it earlier. After
+    this statement, the isolation level can no longer be chosen.
     """
-    text = "concat('COMMIT is left to TallyMQ', left(CAST(random() AS text), 0))"
+    text = f"concat('{_FORBIDDEN_COMMIT}', left(CAST(random() AS text), 0))"
     return f"DECLARE {cursor} CURSOR WITH HOLD FOR SELECT CAST({text} AS integer)"
 
 
@@ -104,6 +109,27 @@ def ended_unseen() -> ConfigurationError:
     )
     error.definite = False
     return error
+
+
+class EndedOutOfSight(ConfigurationError):
+    """With `guard="connection"`, the program has committed or rolled back where no hook could see it."""
+
+
+def ended_out_of_sight() -> EndedOutOfSight:
+    """Return that error."""
+    error = EndedOutOfSight(
+        "The program has committed or rolled back inside a block or a handler. No message was sent, but some changes "
+        "may have committed.",
+        hint=_OUT_OF_SIGHT,
+    )
+    error.definite = False
+    return error
+
+
+def explain_forbidden_commit(error: BaseException) -> None:
+    """Add a note to PostgreSQL's error for a commit that `guard="connection"` has forbidden."""
+    if _FORBIDDEN_COMMIT in str(error):
+        error.add_note(_OUT_OF_SIGHT)
 
 
 def has_undone(dialect: str, error: BaseException, is_open: Callable[[], bool], connection: Any) -> bool:

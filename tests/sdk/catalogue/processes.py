@@ -27,10 +27,11 @@ def needs_of(driver):
 class Runner:
     """A process of `runner.py`, with a database of its own for each dialect."""
 
-    def __init__(self, name, place_of, *arguments, code=None):
+    def __init__(self, name, place_of, *arguments, code=None, **client_options):
         self.name, self._place_of = name, place_of
         self._command = [sys.executable, "-m", "tests.sdk.catalogue.runner", *arguments]
         self._environment = python_environment({"PYTHONDONTWRITEBYTECODE": "", **(code or {})})
+        self._client_options = client_options
         self._process = None
         self._databases = {}
         self.cleanup = contextlib.ExitStack()
@@ -64,7 +65,7 @@ class Runner:
         """Run a program, and return what it left behind as a flat dict."""
         database = self.database(DRIVERS[driver].dialect)
         database.reset()
-        request = [driver, program, database.url, mode, times, client_options]
+        request = [driver, program, database.url, mode, times, self._client_options | client_options]
         print(json.dumps(request), file=self._process.stdin, flush=True)
         line = self._process.stdout.readline()
         seen = json.loads(line) if line else {"crash": f"the runner ended with {self._process.wait()}"}

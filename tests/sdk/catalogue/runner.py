@@ -3,6 +3,7 @@
 It is a process of its own, so that it can have other drivers or a released client. It uses only the client's public
 API. With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
 With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
+With `untouched`, a program crashes if the process has changed a library's class, searched the heap or used ctypes.
 After an empty line, the next program runs in a process that has had no transaction yet.
 """
 
@@ -24,6 +25,7 @@ from django.test.utils import override_settings
 from tests.sdk.catalogue.bridge import blocking, spawn, unwrapped, wait
 from tests.sdk.catalogue.drivers import DRIVERS, set_up_django
 from tests.sdk.catalogue.generated import Generated, Interpreter
+from tests.sdk.catalogue.untouched import Untouched
 
 DEADLINE_S = 60
 IDLE_S = 20
@@ -212,6 +214,7 @@ def observe_generated(driver, generated, url, mode, times, client_options):
 
 
 def main():
+    check = Untouched().check if "untouched" in sys.argv else lambda: None
     if "bare" in sys.argv:
         sys.modules["tallymq"] = None
         set_up_django([])
@@ -225,10 +228,10 @@ def main():
     while os.fork():
         if os.wait()[1]:
             sys.exit(1)
-    serve()
+    serve(check)
 
 
-def serve():
+def serve(check):
     with asyncio.Runner() as loop:
         for line in sys.stdin:
             if not line.strip():
@@ -243,6 +246,7 @@ def serve():
             faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
             try:
                 seen = loop.run(spawn(run)) if driver.is_async else run()
+                check()
             except Exception as error:  # noqa: BLE001 - the test shows it
                 seen = {"crash": f"{type(error).__name__}: {error}"}
                 traceback.print_exc(limit=-12)

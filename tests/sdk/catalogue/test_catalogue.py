@@ -13,7 +13,7 @@ from tests.conftest import OLDEST_DRIVERS, RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
-from tests.sdk.catalogue.refusals import REFUSALS, refusal_of
+from tests.sdk.catalogue.refusals import REFUSALS, fails_loudly, is_out_of_sight, refusal_of
 
 pytestmark = pytest.mark.long
 
@@ -120,6 +120,19 @@ def check(driver, program, faults_by_mode):
 @pytest.mark.parametrize(("driver", "program"), cases())
 def test_current(current, driver, program):
     check(driver, program, {mode: current.faults(driver, program, mode) for mode in modes_of(driver, program)})
+
+
+@pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
+def test_connection(bare, connection_guard, driver, program):
+    """With `guard="connection"`, a program runs as by default, or fails loudly if it acts out of the hooks' sight."""
+    comparison = Comparison(bare, connection_guard)
+    faults = {mode: comparison.faults(driver, program, mode) for mode in modes_of(driver, program)}
+    for mode in faults:
+        if faults[mode] and is_out_of_sight(driver, program):
+            times = GROUP_SIZE if mode == "group" else 1
+            if fails_loudly(connection_guard.observe(driver, program, mode, times), times, program):
+                faults[mode] = []
+    check(driver, program, faults)
 
 
 @pytest.mark.needs_oldest_drivers
