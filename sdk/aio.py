@@ -14,7 +14,7 @@ from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.records import outgoing, published
-from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, ListenerRule, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec
 from tallymq._db.tables import is_missing_table
@@ -83,6 +83,7 @@ class AsyncTally(Registry):
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
+        listener_rule: ListenerRule | None = None,
     ) -> None:
         settings = settings_of(
             url,
@@ -105,6 +106,7 @@ class AsyncTally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
             guard=guard,
+            listener_rule=listener_rule,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._pid = os.getpid()

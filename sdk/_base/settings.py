@@ -20,6 +20,7 @@ Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
 GuardMode = bool | Literal["connection"]
+ListenerRule = Literal["0.4", "0.5"]
 OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 FALLBACKS = ("", "outbox")
@@ -66,6 +67,8 @@ class Settings:
     """The default of `group`, and of the groups of consumers."""
     guard: GuardMode = True
     """Whether a commit inside a block or a handler is postponed until its end, and what may be changed to do so."""
+    listener_rule: ListenerRule | None = None
+    """The release whose rule decides whether `before_commit` listeners run again for the client's commit."""
 
     @property
     def has_relay(self) -> bool:
@@ -107,9 +110,11 @@ def _check_encoder(encoder: object) -> None:
         )
 
 
-def _check_guard(guard: object) -> None:
+def _check_guard(guard: object, listener_rule: object) -> None:
     if not isinstance(guard, bool) and guard != "connection":
         raise ConfigurationError(f'guard is True or False, or "connection", not {guard!r}.')
+    if listener_rule not in (None, *get_args(ListenerRule)):
+        raise ConfigurationError(f'listener_rule is the string "0.4" or "0.5", not {listener_rule!r}.')
 
 
 def check_seconds(name: str, value: object) -> None:
@@ -198,6 +203,7 @@ def settings_of(
     on_rejected: OnRejected = "wait",
     service: str = "",
     guard: GuardMode = True,
+    listener_rule: ListenerRule | None = None,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     check_seconds("timeout_s", timeout_s)
@@ -221,7 +227,7 @@ def settings_of(
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
-    _check_guard(guard)
+    _check_guard(guard, listener_rule)
     url, forwarding = _trimmed(url), _forwarding_of(forwarding)
     transport = transport_of(url)
     return Settings(
@@ -245,4 +251,5 @@ def settings_of(
         on_rejected,
         service,
         guard,
+        listener_rule,
     )

@@ -9,6 +9,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.guard import Guard
+from tallymq._db.guard.repeats import is_dropped
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -66,7 +67,7 @@ class BaseTransaction(Forkable):
         self._require_open()
         with self._transactions.publishing(self._work.connection):
             sent = outgoing(topic, body, self._settings.compression, self._settings.encoder, **options)
-            if (named := identified(self._work.connection, sent)) is not None:
+            if not is_dropped(sent) and (named := identified(self._work.connection, sent)) is not None:
                 self._work.add(named)
 
     @property

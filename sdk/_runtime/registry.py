@@ -20,6 +20,7 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of, unscoped
+from tallymq._db.guard.repeats import is_dropped
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
@@ -215,7 +216,7 @@ class Registry(ABC):
                 sent = with_request_id(sent, request_id, db)
             if db is None:
                 return sent
-            if (named := identified(db, sent)) is not None:
+            if not is_dropped(sent) and (named := identified(db, sent)) is not None:
                 self._publish_with(db, named, timeout_s)
         return None
 

@@ -15,6 +15,8 @@ from sqlalchemy.orm import InstanceState, Session
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db import patches
 from tallymq._db.guard import Guard
+from tallymq._db.guard.history import History
+from tallymq._db.guard.repeats import ListenerRun
 from tallymq._sqlalchemy.events import on_end
 from tallymq._sqlalchemy.listener_inputs import ListenerInputs
 
@@ -25,6 +27,19 @@ _OUT_OF_STEP = (
 _NOT_REPEATED = (
     "%s:%d: nothing new was found since the session's own commit(), so its before_commit listeners do not run again at "
     "the end of the transaction. If they have more to do, end with another commit()"
+)
+_REPEATED_WORK = (
+    "%s:%d: before_commit listeners have run again after the session's own commit(), at the end of the block or "
+    "handler, and have written or published. If that doubles their work, publish before that commit() and give the "
+    'client listener_rule="0.4". If the second run is wanted, give it listener_rule="0.5"'
+)
+_REPEAT_DROPPED = (
+    "%s:%d: before_commit listeners have run again after the session's own commit(), and have published the same "
+    'message. It is sent once. Give the client listener_rule="0.4" to skip that run, or "0.5" to send both messages'
+)
+_REPEAT_SENT = (
+    "%s:%d: before_commit listeners have published the same message at two commits of one transaction, and both are "
+    "sent. after_commit runs only at the end, so clear the published events in before_commit itself"
 )
 
 
@@ -42,6 +57,8 @@ class CommitListeners:
         self.have_run = False
         self._inputs: ListenerInputs | None = None
         """Set if a needless further run might publish a message again, or overwrite what `after_commit` needs."""
+        self._last_run: dict[History, ListenerRun] = {}
+        """The latest run, under the history of its call. The next call of a group repeats nothing of it."""
         self._loaded: weakref.WeakKeyDictionary[InstanceState[Any], dict[str, object]] = weakref.WeakKeyDictionary()
         """The attributes that each object had loaded at the application's commits."""
 
@@ -61,15 +78,11 @@ class CommitListeners:
         """
         session = self._session
         listeners = of_application(session.dispatch.before_commit)
-        if listeners and is_repeat and self._inputs is not None and not self._inputs.have_grown():
-            _site_of(listeners[0]).log_once(logging.WARNING, _NOT_REPEATED)
+        if listeners and is_repeat and self._skips_repeat(listeners):
             return
         if self.have_run and self.are_paired:
             _site_of(listeners[0]).log_once(logging.WARNING, _OUT_OF_STEP)
-        messages = self._guard.history.message_count
-        for listener in listeners:
-            listener(session)
-        has_published = self._guard.history.message_count > messages
+        has_published = bool(listeners) and self._call(listeners, is_repeat=is_repeat)
         session.flush()
         self.have_run = True
         searched = listeners if self._guard.policy.is_process_wide else []
@@ -78,6 +91,31 @@ class CommitListeners:
             for state in session.identity_map.all_states():
                 loaded = {name: value for name, value in state.dict.items() if name in state.manager}
                 self._loaded.setdefault(state, {}).update(loaded)
+
+    def _skips_repeat(self, listeners: list[Any]) -> bool:
+        if self._guard.policy.listener_rule == "0.4":
+            return self.have_run and not self._guard.history.has_uncommitted_work
+        if self._inputs is None or self._inputs.have_grown():
+            return False
+        _site_of(listeners[0]).log_once(logging.WARNING, _NOT_REPEATED)
+        return True
+
+    def _call(self, listeners: list[Any], *, is_repeat: bool) -> bool:
+        """Call the listeners, and warn of work that they may have done twice. Return whether they have published."""
+        history = self._guard.history
+        previous = self._last_run.get(history)
+        is_unasked = is_repeat and previous is not None and self._guard.policy.listener_rule != "0.5"
+        run = ListenerRun(previous, drops_repeats=is_unasked)
+        self._last_run = {history: run}
+        messages = history.message_count
+        with run.recording():
+            for listener in listeners:
+                listener(self._session)
+        if run.has_repeats and (is_unasked or self.are_paired):
+            _site_of(listeners[0]).log_once(logging.WARNING, _REPEAT_DROPPED if is_unasked else _REPEAT_SENT)
+        if is_unasked and (run.has_further_messages or not history.are_changes_committed):
+            _site_of(listeners[0]).log_once(logging.WARNING, _REPEATED_WORK)
+        return history.message_count > messages
 
     def prepare_real_commit(self) -> None:
         """After the last `run`, keep the real commit from calling the listeners again.

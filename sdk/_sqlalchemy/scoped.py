@@ -25,6 +25,8 @@ from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session
 from tallymq._sqlalchemy.listeners import of_application
 from tallymq.exceptions import ConfigurationError
 
+log = logging.getLogger("tallymq")
+
 pinned_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 """The sessions that `remove()` cannot replace at present."""
 
@@ -36,6 +38,14 @@ _HAS_FAILED = "tallymq inner scope has failed"
 _SEPARATE = (
     "%s:%d uses a scoped session that commits outside the handler's transaction, so its work may happen twice. Give "
     "the client that scoped session as database=, and use it in the handler's own scope"
+)
+_REPLACED = (
+    "A handler has added a listener to its scoped session. The next message gets a new session, without that listener "
+    "and with a new `info`. If the listener is meant to stay, add it to the session maker"
+)
+_NOT_SHARED = (
+    "The scoped session's scope is neither a thread nor a task, so each message gets a new session, without the "
+    "listeners and the `info` of an earlier one. If they are meant to stay, give them to the session maker"
 )
 
 
@@ -61,6 +71,7 @@ class PinningRegistry:
         self._factory = scoped.session_factory
         self._is_async = isinstance(scoped, async_scoped_session)
         self._pin: ContextVar[Pin | None] = ContextVar("tallymq pinned session", default=None)
+        self._warned: set[str] = set()
 
     @classmethod
     def of(cls, scoped: Any) -> PinningRegistry:
@@ -132,6 +143,10 @@ class PinningRegistry:
         )
         session = _blocking(pin.session)
         listeners = _stateful_listeners(session)
+        # Without the client, a scope such as None would keep one session. Those that handlers enter never would.
+        fresh = _additions_to(session) if not is_reused and pin.thread is None else None
+        if fresh is not None and self._plain.has() and _additions_to(_blocking(self._plain())) != fresh:
+            self._warn_once(_NOT_SHARED)
         pinned_sessions.add(session)
         self._pin.set(pin)
         try:
@@ -139,9 +154,17 @@ class PinningRegistry:
         finally:
             pin.has_ended = True
             pinned_sessions.discard(session)
-            if is_reused and _stateful_listeners(session) != listeners:
+            if is_reused and _stateful_listeners(session) != listeners and self._plain.has():
                 # The handler has added a listener, which would repeat this message's effect with each later message.
                 self._plain.clear()
+                self._warn_once(_REPLACED)
+            elif fresh is not None and _additions_to(session) != fresh:
+                self._warn_once(_NOT_SHARED)
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            log.warning(text)
 
     @contextmanager
     def around_transaction(self) -> Iterator[Callable[[], None]]:
@@ -166,6 +189,12 @@ def _stateful_listeners(session: Session) -> list[object]:
     """Return the listeners that may refer to a message. A module's function cannot, and SQLAlchemy adds it once."""
     listeners = of_application(patches.sqlalchemy_all_listeners(session))
     return [each for each in listeners if not inspect.isfunction(each) or "<locals>" in each.__code__.co_qualname]
+
+
+def _additions_to(session: Session) -> tuple[int, set[object]]:
+    """Return the number of the application's listeners on a session, and its keys in `info`."""
+    listeners = of_application(patches.sqlalchemy_all_listeners(session))
+    return len(listeners), {key for key in session.info if "tallymq" not in str(key)}
 
 
 def _has_unfinished_work(guard: Guard) -> bool:

@@ -39,7 +39,7 @@ A module imports only those in the rows below it, or later in its row:
     statements                        passes, replaces or refuses the application's SQL
     transaction                       imitates commit(), rollback() and close()
     attempt, history, state           whether to run a call again, what it has done, and whether that may commit
-    messages, swallowed               the messages that wait for COMMIT, and the publishes that have failed
+    messages, swallowed, repeats      the messages that wait for COMMIT, and the publishes that fail or repeat
     commit_effects, local_settings    what else PostgreSQL's COMMIT does
     unseen                            what the database tells where the hooks do not see
     routing, cpython, stored_methods  the process-wide changes of the default guard

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from tallymq._base.settings import Settings
+from tallymq._base.settings import ListenerRule, Settings
 
 
 class Policy(NamedTuple):
@@ -14,6 +14,7 @@ class Policy(NamedTuple):
     """False for the client's `guard=False`."""
     is_process_wide: bool = True
     """False for `guard="connection"`, which routes no method."""
+    listener_rule: ListenerRule | None = None
     expects_rollbacks: bool = False
     """Whether a call may roll back before its first commit, and so needs a checkpoint at its start."""
     is_shared: bool = False
@@ -24,7 +25,11 @@ class Policy(NamedTuple):
     @classmethod
     def of(cls, settings: Settings) -> Policy:
         """Return what a client's settings ask for."""
-        return cls(intercepts=bool(settings.guard), is_process_wide=settings.guard != "connection")
+        return cls(
+            intercepts=bool(settings.guard),
+            is_process_wide=settings.guard != "connection",
+            listener_rule=settings.listener_rule,
+        )
 
     @property
     def only_watches(self) -> bool:

@@ -162,3 +162,36 @@ def test_a_function_that_is_added_once_keeps_listening(place, path, engine):
             tally.publish("transfers", number)
             place.wait_until_idle(DEADLINE_S)
     assert balance(path) == 1_003
+
+
+def add_listener(db):
+    event.listen(db, "before_commit", lambda session: session.execute(CREDIT))
+
+
+def add_info(db):
+    db.info["cache"] = {}
+
+
+@pytest.mark.parametrize(
+    ("scope", "at_start", "in_handler", "warnings"),
+    [
+        (None, None, add_listener, 1),
+        (None, None, add_info, 0),
+        (lambda: None, add_listener, None, 1),
+        (lambda: None, None, add_info, 1),
+        (lambda: None, None, None, 0),
+        (REQUEST.get, None, add_info, 0),
+    ],
+)
+def test_the_loss_of_a_listener_or_of_info_is_reported(place, engine, caplog, scope, at_start, in_handler, warnings):
+    scoped = scoped_session(sessionmaker(engine), scope)
+    if at_start:
+        at_start(scoped())
+    with Tally(place.url, service="bank", database=scoped) as tally:
+        tally.bind(scoped)
+        tally.consumer("transfers")(lambda message, db: in_handler and in_handler(db))
+        tally.start()
+        for number in range(2):
+            tally.publish("transfers", number)
+            place.wait_until_idle(DEADLINE_S)
+    assert sum("gets a new session" in each for each in caplog.messages) == warnings

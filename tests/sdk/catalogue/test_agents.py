@@ -1,0 +1,43 @@
+"""Under a real tracing agent, a transfer on each driver leaves the same rows and messages as on the bare driver."""
+
+import pytest
+
+from tests.conftest import AGENTS_FOLDER
+from tests.sdk.catalogue.agents import AGENTS
+from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.generated import Generated
+from tests.sdk.catalogue.refusals import IN_C
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_agents, pytest.mark.needs_mysqlclient]
+
+
+def transfer(driver, mode, guard):
+    steps = "write publish savepoint write publish undo"
+    can_commit = driver.kind != "django" and not (guard == "connection" and driver.name in IN_C)
+    return Generated(driver.name, mode, steps + " commit write publish rollback" * can_commit)
+
+
+def faults(bare, traced, guard, modes):
+    found = []
+    for driver in DRIVERS.values():
+        expected = bare.observe(driver.name, transfer(driver, "bare", guard), "bare", 1)
+        assert len(expected["messages"]) == 1
+        for mode in modes:
+            seen = traced.observe(driver.name, transfer(driver, mode, guard), mode, 1, guard=guard)
+            found += [f"{driver.name}, {mode}, guard={guard}: {seen}"] * (seen != expected)
+    return found
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.needs_mariadb
+@pytest.mark.parametrize("start", ["before", "after"])
+@pytest.mark.parametrize("agent", [pytest.param(each, marks=[pytest.mark.soak] * (each != "ddtrace")) for each in AGENTS])
+def test_an_agent_may_start_before_or_after_the_client(runner, bare, agent, start):
+    code = {"PYTHONPATH": str(AGENTS_FOLDER)}
+    traced = runner(f"{agent}_{start}", agent, code=code, module="agents" if start == "before" else "runner")
+    with traced.cleanup:
+        if start == "after":
+            assert faults(bare, traced, True, ["block"]) == []
+            traced.start_agent(agent)
+        found = [each for guard in ("connection", True) for each in faults(bare, traced, guard, ["block", "handler"])]
+    assert not found, "\n".join(found)
