@@ -15,5 +15,6 @@ USE_TZ = True
 TALLYMQ = {
     "URL": os.environ.get("TALLY", "tally://localhost:7070"),
     "SERVICE": "bank",
+    "GUARD": "connection",
     "TOPICS": {"transfers": {"order": "key"}},
 }
