@@ -181,6 +181,13 @@ def _check_outbox(mode: object, fallback: object, fallback_after_s: float, on_re
         raise ConfigurationError(f"fallback_after_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {fallback_after_s}.")
 
 
+def _check_timeouts(timeout_s: float, shutdown_timeout_s: float) -> None:
+    if not 0 < timeout_s <= TIMEOUT_S_MAX:
+        raise ConfigurationError(f"timeout_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s}.")
+    if shutdown_timeout_s < 0:
+        raise ConfigurationError(f"shutdown_timeout_s is 0 or more, not {shutdown_timeout_s}.")
+
+
 def settings_of(
     url: str,
     *,
@@ -216,10 +223,7 @@ def settings_of(
         check_given_name(service, "Service")
     if group:
         check_given_name(group, "Producer group")
-    if not 0 < timeout_s <= TIMEOUT_S_MAX:
-        raise ConfigurationError(f"timeout_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s}.")
-    if shutdown_timeout_s < 0:
-        raise ConfigurationError(f"shutdown_timeout_s is 0 or more, not {shutdown_timeout_s}.")
+    _check_timeouts(timeout_s, shutdown_timeout_s)
     check_after_ms = round(check_after_s * 1000)
     if check_after_ms and not CHECK_AFTER_MS_MIN <= check_after_ms <= CHECK_AFTER_MS_MAX:
         raise ConfigurationError(f"check_after_s is 1 to 86,400, or 0 for the broker's, not {check_after_s}.")

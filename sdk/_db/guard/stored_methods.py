@@ -20,7 +20,7 @@ TARGETS_MAX = 200
 """`gc.get_referrers` compares each reference with each target. Beyond this many, all objects are listed instead."""
 
 
-def candidates(originals: Mapping[tuple[type, str], object], connection: object) -> list[Any]:
+def candidates(originals: Mapping[tuple[type, str], Any], connection: object) -> list[Any]:
     """Return bound methods, among them all those of `originals`, whose keys are a class and a method's name.
 
     A method in Python refers to its function. A method in C refers only to its object, so the objects are found first.
