@@ -30,6 +30,8 @@ ROOT = Path(__file__).resolve().parents[1]
 PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
 # Created by `make oldest-drivers`. On PYTHONPATH it hides the drivers of .venv.
 OLDEST_DRIVERS = ROOT / "build" / "oldest-drivers"
+# Created by `make agents`. In .venv, their pytest plugins would slow down every run.
+AGENTS_FOLDER = ROOT / "build" / "agents"
 RELEASES = ("f879a525", "8beba8fb", "bcb76b45", "38abd7c9", "58f98589", "dcf80cd9")
 FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
@@ -124,6 +126,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
     "needs_python314": lambda: None if PYTHON314.exists() else "needs `make python314`",
     "needs_oldest_drivers": lambda: None if OLDEST_DRIVERS.exists() else "needs `make oldest-drivers`",
+    "needs_agents": lambda: None if AGENTS_FOLDER.exists() else "needs `make agents`",
     "needs_release": missing_release,
     "needs_root": root_is_missing,
     "needs_fork": missing_fork,

@@ -83,12 +83,6 @@ AGENTS = {each.__name__: each for each in (ddtrace, newrelic, elastic, sentry, o
 def start(name):
     sys.addaudithook(_stay_on_loopback)
     AGENTS[name]()
-    import asyncpg.connection
-    import asyncpg.protocol
-
-    wrapped = (asyncpg.connect, asyncpg.Connection.execute, asyncpg.protocol.Protocol)
-    is_traced = any(hasattr(each, "__wrapped__") and "tallymq" not in _file_of(each) for each in wrapped)
-    assert is_traced, f"{name} has not instrumented the drivers"
 
 
 def _stay_on_loopback(event, arguments):

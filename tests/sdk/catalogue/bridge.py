@@ -43,8 +43,8 @@ def wait(value):
 
 def blocking(value):
     """Return the blocking form of an async connection, cursor or context manager, and any other value as it is."""
-    # asyncpg's connections are neither context managers nor iterators.
-    is_async = any(hasattr(type(value), name) for name in ("__aenter__", "__aiter__", "fetchval"))
+    # asyncpg's connections are neither context managers nor iterators. The type of a tracer's proxy has every method.
+    is_async = any(hasattr(value.__class__, name) for name in ("__aenter__", "__aiter__", "fetchval"))
     return Blocking(value) if is_async else value
 
 

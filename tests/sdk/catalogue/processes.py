@@ -27,9 +27,9 @@ def needs_of(driver):
 class Runner:
     """A process of `runner.py`, with a database of its own for each dialect."""
 
-    def __init__(self, name, place_of, *arguments, code=None, **client_options):
+    def __init__(self, name, place_of, *arguments, code=None, module="runner", **client_options):
         self.name, self._place_of = name, place_of
-        self._command = [sys.executable, "-m", "tests.sdk.catalogue.runner", *arguments]
+        self._command = [sys.executable, "-m", f"tests.sdk.catalogue.{module}", *arguments]
         self._environment = python_environment({"PYTHONDONTWRITEBYTECODE": "", **(code or {})})
         self._client_options = client_options
         self._process = None
@@ -52,6 +52,11 @@ class Runner:
         if self._process is not None and self._process.poll() is None:
             print(file=self._process.stdin, flush=True)
             self._process.stdout.readline()
+
+    def start_agent(self, name):
+        """Start a tracing agent in the running process."""
+        print(name, file=self._process.stdin, flush=True)
+        assert self._process.stdout.readline(), f"{name} has not started"
 
     def database(self, dialect):
         if self._process is None or self._process.poll() is not None:

@@ -5,6 +5,7 @@ API. With the argument `bare` it cannot import the client, so the oracle is free
 With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
 With `untouched`, a program crashes if the process has changed a library's class, searched the heap or used ctypes.
 After an empty line, the next program runs in a process that has had no transaction yet.
+A line with the name of a tracing agent starts that agent.
 """
 
 import asyncio
@@ -22,6 +23,7 @@ from importlib import import_module
 
 from django.test.utils import override_settings
 
+from tests.sdk.catalogue import agents
 from tests.sdk.catalogue.bridge import blocking, spawn, unwrapped, wait
 from tests.sdk.catalogue.drivers import DRIVERS, set_up_django
 from tests.sdk.catalogue.generated import Generated, Interpreter
@@ -237,6 +239,10 @@ def serve(check):
             if not line.strip():
                 print(flush=True)
                 os._exit(0)
+            if line.strip() in agents.AGENTS:
+                agents.start(line.strip())
+                print(flush=True)
+                continue
             name, program, *others = json.loads(line)
             driver = DRIVERS[name]
             if isinstance(program, str):

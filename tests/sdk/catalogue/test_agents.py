@@ -31,7 +31,9 @@ def faults(bare, traced, guard, modes):
 @pytest.mark.needs_postgres
 @pytest.mark.needs_mariadb
 @pytest.mark.parametrize("start", ["before", "after"])
-@pytest.mark.parametrize("agent", [pytest.param(each, marks=[pytest.mark.soak] * (each != "ddtrace")) for each in AGENTS])
+@pytest.mark.parametrize(
+    "agent", [pytest.param(each, marks=[pytest.mark.soak] * (each != "ddtrace")) for each in AGENTS]
+)
 def test_an_agent_may_start_before_or_after_the_client(runner, bare, agent, start):
     code = {"PYTHONPATH": str(AGENTS_FOLDER)}
     traced = runner(f"{agent}_{start}", agent, code=code, module="agents" if start == "before" else "runner")
