@@ -2096,7 +2096,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2127,6 +2127,7 @@ class NodeReport(_message.Message):
     BLOCKED_KEYS_FIELD_NUMBER: _ClassVar[int]
     HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
     UNPROTECTED_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    SETUP_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -2157,7 +2158,24 @@ class NodeReport(_message.Message):
     blocked_keys: _containers.RepeatedCompositeFieldContainer[BlockedKey]
     handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
     unprotected_groups: _containers.RepeatedCompositeFieldContainer[UnprotectedGroup]
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ...) -> None: ...
+    setup: NodeSetup
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ...) -> None: ...
+
+class NodeSetup(_message.Message):
+    __slots__ = ("public_listeners", "certificate_names", "http_hosts", "authority_end_time_ms", "former_addresses", "settings")
+    PUBLIC_LISTENERS_FIELD_NUMBER: _ClassVar[int]
+    CERTIFICATE_NAMES_FIELD_NUMBER: _ClassVar[int]
+    HTTP_HOSTS_FIELD_NUMBER: _ClassVar[int]
+    AUTHORITY_END_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    FORMER_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
+    SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    public_listeners: _containers.RepeatedScalarFieldContainer[str]
+    certificate_names: _containers.RepeatedScalarFieldContainer[str]
+    http_hosts: _containers.RepeatedScalarFieldContainer[str]
+    authority_end_time_ms: int
+    former_addresses: _containers.RepeatedScalarFieldContainer[str]
+    settings: str
+    def __init__(self, public_listeners: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., http_hosts: _Optional[_Iterable[str]] = ..., authority_end_time_ms: _Optional[int] = ..., former_addresses: _Optional[_Iterable[str]] = ..., settings: _Optional[str] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "pending_sync_ms", "syncs", "last_sync_ms")

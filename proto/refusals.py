@@ -588,7 +588,7 @@ class Error(StrEnum):
     NO_AUTHORITY = _row(
         "SERVICE-012 NO_AUTHORITY FAILED_PRECONDITION",
         "No node that can lead the metadata shard has the cluster CA's key, so none can sign certificates.",
-        "Set `peer_ca_key` on a node that `tallymq shard show 0` lists as a voter, restart it, and retry.",
+        "Set `peer_ca_key` on a node that `tallymq shard show 0` lists as a voter, send it SIGHUP, and retry.",
     )
     COPIES_LEAVING = _row(
         "SERVICE-013 COPIES_LEAVING UNAVAILABLE",
@@ -646,7 +646,8 @@ class Error(StrEnum):
     NOT_AN_OPERATOR = _row(
         "SERVICE-022 NOT_AN_OPERATOR PERMISSION_DENIED",
         "Only operators may change the cluster's nodes, manage users or decide transactions manually.",
-        "On the nodes, add the client certificate's common name to `operators` and its CA to `client_ca`, and set "
+        "Pass an administrator's access key with --credential-file; `tallymq auth recover` creates the first. Or, on "
+        "the nodes, add the client certificate's common name to `operators` and its CA to `client_ca`, and set "
         "`client_certificate_required`. Then present the certificate with --tls-cert and --tls-key.",
     )
     SINGLE_NODE = _row(

@@ -13,6 +13,7 @@ from pathlib import Path
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
+from tallymq.service.bootstrap.first_start import FirstStart, token_beside
 from tallymq.service.bootstrap.joining import JoinArguments, check_join, join, parse_join_arguments
 from tallymq.service.config.loading import FEATURE_SETTINGS, SETTINGS, canonical_key, is_gateway, is_set, load
 from tallymq.service.config.settings import ServerSettings, SettingsError
@@ -77,8 +78,14 @@ def _serve(arguments: Sequence[str], supervisor: Supervisor | None) -> int:
     if settings.gateway:
         return gateway_program.check(settings) if given.check else gateway_program.start(settings)
     # Imported here, so that a gateway loads neither Raft nor RocksDB.
-    from tallymq.service.server import node_program
+    from tallymq.service.server import node_program, preflight
 
+    if (token_file := token_beside(settings.file)) and (first := FirstStart(settings, token_file)).is_due:
+        if given.check:
+            first.check()
+            return node_program.check(settings, is_joining=True)
+        preflight.check_before_joining(settings)
+        first.join(_client_files(given))
     if given.check:
         return node_program.check(settings, is_joining=given.join is not None and not settings.joins)
     return node_program.start(settings, supervisor)
@@ -123,6 +130,8 @@ def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
     config = _path("--config", given.config) or _path("TALLYMQ_CONFIG", os.environ.get("TALLYMQ_CONFIG"))
     if given.join is not None and config:
         raise SettingsError("--join writes the settings of the new node itself: leave out --config, or use --set")
+    if config and not os.path.lexists(config):
+        config = _joined_settings(config, given.fallback_data)
     if is_gateway(config, os.environ, options):
         if given.join is not None or given.token is not None:
             raise SettingsError("a gateway does not join the cluster: leave out --join and --token, and use --server")
@@ -134,7 +143,7 @@ def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
         request = _join_request(given, options)
         return check_join(request) if given.check else load(join(request), os.environ, options)
     if config:
-        settings = load(config, os.environ, options)
+        settings = load(config, os.environ, options, is_joining=token_beside(config) is not None)
         check_not_half_joined(settings.data)
         return settings
     data = _path("data", options.get("data") or os.environ.get("TALLYMQ_DATA")) or Path(DATA_DEFAULT)
@@ -143,15 +152,24 @@ def _read(given: argparse.Namespace, options: dict[str, str]) -> ServerSettings:
     return load(own if own.is_file() else None, os.environ, options)
 
 
+def _joined_settings(missing: Path, fallback_data: str | None) -> Path:
+    """Return the file that `--join` wrote, if any, so that the systemd unit starts such a node too."""
+    data = _path("--fallback-data", fallback_data)
+    return data / SETTINGS_FILE if data and (data / SETTINGS_FILE).is_file() else missing
+
+
 def _join_request(given: argparse.Namespace, options: dict[str, str]) -> JoinArguments:
     """Return the join request of `--join` and its options. Raises SettingsError."""
     if given.token is None:
         raise SettingsError("--join needs the --token that `tallymq node add` printed")
     token = sys.stdin.readline() if given.token == "-" else given.token  # noqa: S105 - says where to read it
-    files = ClientFiles(
+    return parse_join_arguments(given.join, token, _client_files(given), os.environ, options)
+
+
+def _client_files(given: argparse.Namespace) -> ClientFiles:
+    return ClientFiles(
         _path("--tls-ca", given.tls_ca), _path("--tls-cert", given.tls_cert), _path("--tls-key", given.tls_key)
     )
-    return parse_join_arguments(given.join, token, files, os.environ, options)
 
 
 def _path(name: str, text: str | None) -> Path | None:

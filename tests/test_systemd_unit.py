@@ -10,7 +10,8 @@ from string import Template
 
 import pytest
 
-from tallymq.cli.cluster_init import Layout, Machine
+from tallymq.cli.cluster_init import Layout
+from tallymq.cli.machines import Machine
 from tests.support.command_line import read_settings
 
 UNIT = Path(__file__).resolve().parents[1] / "packaging" / "systemd" / "tallymqd.service"

@@ -245,6 +245,10 @@ class Host:
         greeting = self._links.greeting(node)
         return greeting is not None and greeting.admits
 
+    def set_admits(self, node: str, *, admits: bool) -> None:
+        """Record that this node, or a connected peer, has gained or lost the ability to admit joining nodes."""
+        self._links.set_admits(node, admits=admits)
+
     def send_to_service(self, peer: str, payload: bytes) -> bool:
         """Send a message to a peer's service. Return False, without sending, if that is not possible now."""
         return self._takes_service(peer) and self._links.send(peer, 0, (payload,), urgent=False, kind=KIND_SERVICE)

@@ -153,6 +153,13 @@ class Links:
         """Use these contexts for new connections. Open connections stay."""
         self._acceptor.tls, self._dialer.tls = accepting, dialling
 
+    def set_admits(self, node: str, *, admits: bool) -> None:
+        """Update `admits` in this node's later hellos, or in the hello of a connected peer."""
+        if node == self.identity.node:
+            self.identity = replace(self.identity, admits=admits)
+        elif (connection := self._connections.get(node)) is not None:
+            connection.greeting = replace(connection.greeting, admits=admits)
+
     def revoke(self, is_revoked: Callable[[bytes], bool], leaving: Collection[str]) -> None:
         """Refuse the DER certificates for which `is_revoked` holds, and close their connections.
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from tallymq._base.dead_letter_counts import totals_by_group
 from tallymq._base.formats import counted, duration_text, size_text, time_text
 from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
+from tallymq._cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.space import contents, is_full, space_advice
 from tallymq._cluster.survey import Answer, Survey
@@ -128,6 +129,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_certificates(cluster_view, now_ms))
     health.findings.extend(_access(cluster_view))
     health.findings.extend(_signers(cluster_view))
+    health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in setup_notices(cluster_view, now_ms))
     health.findings.sort(key=lambda finding: finding.severity != PROBLEM)
     return health
 
@@ -148,7 +150,7 @@ def _nodes(cluster_view: Survey) -> Iterator[Finding]:
         yield Finding("nodes", PROBLEM, other.address, what, "Correct --server, or the node's setting `cluster`.")
     for gone in cluster_view.removed:
         message = f"{gone.node} was removed from the cluster, and still runs at {gone.address}."
-        yield Finding("nodes", NOTICE, gone.node, message, "Stop it, and name other nodes with --server.")
+        yield Finding("nodes", NOTICE, gone.node, message, f"Stop it, and {NAME_OTHERS}")
     responding = {answer.node for answer in cluster_view.responding}
     for answer in cluster_view.responding:
         cut_off = sorted(responding - set(answer.report.connected_nodes) - {answer.node})
@@ -575,7 +577,7 @@ def _signers(cluster_view: Survey) -> Iterator[Finding]:
     if any(each.shown_to == "peers" for each in signers[0].report.certificates):
         node = signers[0].node
         message = f"Only {node} can sign certificates: without it, no node can join and no certificate is renewed."
-        action = "Give a second node the CA's key with the setting `peer_ca_key`, and restart that node."
+        action = "Copy the CA's key to a second node, set `peer_ca_key` there, and run `systemctl reload tallymqd`."
         yield Finding("certificates", NOTICE, node, message, action)
 
 

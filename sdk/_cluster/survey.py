@@ -48,6 +48,7 @@ class Survey:
 
     `foreign` has the addresses that belong to another cluster or to no known node. `addresses` has each node's client
     and peer address, as reported by the nodes that answered. `removed` has running nodes that are no longer members.
+    `departed` has the addresses of former members that were asked and did not answer.
     """
 
     cluster: str
@@ -55,11 +56,17 @@ class Survey:
     foreign: list[Answer]
     addresses: dict[str, admin.NodeStatus]
     removed: Sequence[Answer] = ()
+    departed: Sequence[str] = ()
 
     @property
     def responding(self) -> list[Answer]:
         """Those that answered."""
         return [answer for answer in self.answers if not answer.silent]
+
+    @property
+    def setups(self) -> dict[str, admin.NodeSetup]:
+        """The setups of the nodes that report one, by name."""
+        return {answer.node: answer.report.setup for answer in self.responding if answer.report.HasField("setup")}
 
     @property
     def shard_numbers(self) -> list[int]:

@@ -194,9 +194,20 @@ async def _merge_answers(by_address: dict[str, Answer]) -> Survey:
     unclear = [answer for answer in by_address.values() if answer.silent and answer.address not in known]
     # Only for those: where names cannot be resolved each of them takes many seconds.
     found = set[str]().union(*await asyncio.gather(*map(_spellings, known if unclear else ())))
-    foreign += [answer for answer in unclear if not found & await _spellings(answer.address)]
+    unknown = [answer for answer in unclear if not found & await _spellings(answer.address)]
+    former = {address for answer in named.values() for address in answer.report.setup.former_addresses}
+    departed = [answer.address for answer in unknown if await _is_among(answer.address, former)]
+    foreign += [answer for answer in unknown if answer.address not in departed]
     removed = [answer for answer in received if answer.report.removed]
-    return Survey(cluster, [named[name] for name in sorted(named)], foreign, addresses, removed)
+    return Survey(cluster, [named[name] for name in sorted(named)], foreign, addresses, removed, departed)
+
+
+async def _is_among(address: str, others: set[str]) -> bool:
+    """Return whether an address is one of `others`, in any spelling."""
+    if address in others or not others:
+        return address in others
+    own, *rest = await asyncio.gather(*map(_spellings, (address, *others)))
+    return any(own & each for each in rest)
 
 
 async def _spellings(address: str) -> set[str]:

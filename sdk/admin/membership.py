@@ -10,7 +10,7 @@ from typing import Literal
 
 from google.protobuf.message import Message as Protobuf
 
-from tallymq._cluster.joining import admitting, join_command
+from tallymq._cluster.joining import join_command
 from tallymq._cluster.progress import UNENDED, Speed, line_of, picture_of
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
@@ -563,7 +563,7 @@ class MembershipOperations(Caller):
     async def _admit(
         self, request: pb.AddNodeRequest | pb.ReplaceNodeRequest, reply_type: type[Protobuf], timeout_s: float | None
     ) -> NodeChange:
-        command = join_command(admitting(await self._survey(timeout_s)))
+        command = join_command(await self._survey(timeout_s))
         try:
             reply = await self._call(request, reply_type, timeout_s)
         except TallyError as error:

@@ -89,6 +89,15 @@ class Authority:
         return name, certificate_path, key_path
 
 
+def is_key_of(key: bytes, bundle: str) -> bool:
+    """Return whether `key` is the unencrypted key of a certificate in `bundle`. Both are PEM."""
+    try:
+        public_key = serialization.load_pem_private_key(key, password=None).public_key()
+        return any(each.public_key() == public_key for each in x509.load_pem_x509_certificates(bundle.encode()))
+    except (ValueError, TypeError):
+        return False
+
+
 def _unusable(message: str) -> Failure:
     return Failure(Exit.REFUSED, message, hint="Choose another --out.", definite=True)
 

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 NAME = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,62}[A-Za-z0-9])?\Z")
 HOST = re.compile(r"(\*\.)?[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?\Z")
 CA_NAME = "ca"
+KEY_BYTES_MAX = 64 << 10
 
 
 @click.command(
@@ -103,14 +104,34 @@ def _is_ip(text: str) -> bool:
 
 def open_authority(directory: Path) -> Authority:
     """Load the directory's CA, or create one. Raises Failure."""
-    try:
-        # A plain client installs without cryptography.
-        load("cryptography.x509", "Certificate", purpose="Making certificates", install="cryptography")
-    except ConfigurationError as error:
-        raise Failure(Exit.FAILURE, f"{error.message} Nothing was written.", hint=error.hint, definite=True) from error
+    _require_cryptography("Making certificates")
     from tallymq.cli.authority import Authority
 
     try:
         return Authority.open(directory)
     except OSError as error:
         raise Failure(Exit.FAILURE, f"{error.filename or directory}: {error.strerror}.", definite=True) from error
+
+
+def read_ca_key(path: Path, bundle: str) -> bytes:
+    """Return the content of a file with the key of a CA in the PEM text `bundle`. Raises Failure."""
+    _require_cryptography("Checking the CA's key")
+    from tallymq.cli.authority import is_key_of
+
+    try:
+        with path.open("rb") as file:
+            key = file.read(KEY_BYTES_MAX)
+    except OSError as error:
+        raise Failure(Exit.FAILURE, f"{path}: {error.strerror}.", definite=True) from error
+    if not is_key_of(key, bundle):
+        hint = "Give the ca-key.pem that `tallymq cluster init` wrote, or the `peer_ca_key` of a node."
+        raise Failure(Exit.REFUSED, f"{path} is not the key of this cluster's CA.", hint=hint, definite=True)
+    return key
+
+
+def _require_cryptography(purpose: str) -> None:
+    try:
+        # A plain client installs without cryptography.
+        load("cryptography.x509", "Certificate", purpose=purpose, install="cryptography")
+    except ConfigurationError as error:
+        raise Failure(Exit.FAILURE, f"{error.message} Nothing was written.", hint=error.hint, definite=True) from error

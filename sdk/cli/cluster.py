@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from typing import Any
 
 import click
 
 from tallymq._base.formats import plain_text, size_text
+from tallymq._cluster.setup import NAME_OTHERS
 from tallymq.admin import ClusterHealth, ClusterStatus, Erasure, NodeErasure, ShardStatus
 from tallymq.cli.command import Group, Run, confirm, pass_run, yes_option
+from tallymq.cli.context import update_command
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import after_change
 from tallymq.cli.printer import Column, Item, item_of, renamed
@@ -65,6 +68,16 @@ def health_item(found: ClusterHealth) -> Item:
     return {"may_sleep": found.healthy, **item_of(found)}
 
 
+def _with_context_advice(run: Run, found: ClusterHealth) -> ClusterHealth:
+    """Add the command that updates the context to the findings about its servers that have left the cluster."""
+    stale = [each for each in found.findings if each.action.lower().endswith(NAME_OTHERS)]
+    if not stale or (name := run.context_of_servers) is None:
+        return found
+    advice = f" To update the context, run `{update_command(name, run.reader.survey())}`."
+    findings = [replace(each, action=each.action + advice) if each in stale else each for each in found.findings]
+    return replace(found, findings=tuple(findings))
+
+
 HEALTH_COLUMNS = (
     Column("HEALTHY", "healthy"),
     Column("CLUSTER", "cluster"),
@@ -84,7 +97,7 @@ def health(run: Run, ctx: click.Context) -> None:
 
     Exits with 0 if all is well, 1 if there is a problem, and 5 if no node could be reached.
     """
-    found = run.reader.cluster_health()
+    found = _with_context_advice(run, run.reader.cluster_health())
     item = health_item(found)
     if run.printer.for_programs:
         run.printer.one(item, ())

@@ -83,6 +83,13 @@ class Run:
         return servers
 
     @property
+    def context_of_servers(self) -> str | None:
+        """The name of the context, if the servers come from one. Raises Failure."""
+        if "server" in self.settings or not self.names_servers:
+            return None
+        return self.settings.get("context") or read_contexts().current
+
+    @property
     def names_servers(self) -> bool:
         """Whether a flag, the environment or the context names the servers."""
         return "server" in self._options

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import click
 
 from tallymq._base.credential import credential_source
+from tallymq._cluster.survey import Survey
 from tallymq.cli.command import Group, Run, checked_tls, complete_context, pass_run
 from tallymq.cli.context_file import FILE_OPTIONS, TLS_OPTIONS, Context, context_name, editing_contexts, read_contexts
 from tallymq.cli.exits import Exit
@@ -35,6 +37,17 @@ def _item(name: str, saved: Context, current: str | None) -> Item:
         "servers": list(settings["server"]),
         **{option: settings.get(option) for option in ("cluster", *FILE_OPTIONS, "forwarding")},
     }
+
+
+def update_command(name: str, cluster_view: Survey) -> str:
+    """Return the command that saves a context again, with the current nodes instead of those that have left."""
+    options = read_contexts().named(name).settings()
+    left = set(cluster_view.departed).union(*(setup.former_addresses for setup in cluster_view.setups.values()))
+    kept = [address for address in options["server"] if address not in left]
+    current = [status.client_address for _, status in sorted(cluster_view.addresses.items()) if status.client_address]
+    options["server"] = ",".join(dict.fromkeys((*kept, *current)))
+    flags = [word for option, value in options.items() for word in (f"--{option.replace('_', '-')}", value)]
+    return shlex.join(("tallymq", "context", "add", name, "--force", *flags))
 
 
 @context.command(

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
 
 import click
 
 from tallymq._cluster.joining import PLACE
 from tallymq.admin import Admin, NodeChange
+from tallymq.cli.certs import read_ca_key
 from tallymq.cli.command import Run, confirm, dry_run_option, parameters, pass_run, yes_option
+from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
+from tallymq.cli.machines import CONFIG_DIR, absolute_path, new_folder
 from tallymq.cli.node import node
+from tallymq.cli.node_folder import NodeFolder, plan_folder, write_token
 from tallymq.cli.operation import SHOW_COLUMNS, come_back, ended_well, follow
 from tallymq.cli.plan import print_plan, say_plan
 from tallymq.cli.printer import item_of
@@ -36,56 +42,98 @@ token_options = parameters(
         help="How long the token is valid, 1s to 7d.",
     ),
 )
+folder_options = parameters(
+    click.option("--host", type=valid_text, metavar="HOST[:PORT]", help="Write a folder for the new machine at HOST."),
+    click.option("--ca-key", type=click.Path(path_type=Path), metavar="FILE",
+                 help="Put the CA's key into the folder, so that the node can sign certificates."),
+    click.option("--out", type=click.Path(path_type=Path), help="The folder to create.  [default: the node's name]"),
+    click.option("--config-dir", type=absolute_path, metavar="PATH",
+                 help=f"Where the folder will be on the machine.  [default: {CONFIG_DIR}]"),
+)  # fmt: skip
+
+
+@dataclass(frozen=True)
+class _Newcomer:
+    """The new node, and the options for its folder. Raises UsageError."""
+
+    name: str
+    host: str | None
+    ca_key: Path | None
+    out: Path | None
+    config_dir: PurePosixPath | None
+
+    def __post_init__(self) -> None:
+        if self.host is None and (self.ca_key or self.out or self.config_dir):
+            raise click.UsageError("--ca-key, --out and --config-dir need --host.")
+        if self.host is not None and (not self.host or {"/", "=", ","}.intersection(self.host)):
+            raise click.UsageError(f"--host {self.host!r} is not HOST[:PORT]. A zone goes into --zone.")
+
+    def folder(self, run: Run) -> NodeFolder | None:
+        """Return what to write, if anything. Raises Failure, UsageError."""
+        if self.host is None:
+            return None
+        key = read_ca_key(self.ca_key.expanduser(), run.reader.get_authority() or "") if self.ca_key else b""
+        return plan_folder(run.reader.survey(), self.name, self.host, self.config_dir or PurePosixPath(CONFIG_DIR), key)
 
 
 @node.command(
     examples=(
+        "tallymq node add node-4 --host mq4.example.com",
         "tallymq node add node-4 --dry-run",
         "tallymq node add node-4 --zone room-2 --token-lifetime 15m",
         "tallymq node add node-4 --yes --no-wait -o json",
     )
 )
 @click.argument("name", type=valid_text)
+@folder_options
 @token_options
 @change_options
 @pass_run
-def add(run: Run, name: str, zone: str, token_lifetime: int, dry_run: bool, yes: bool, waits: bool) -> None:
+def add(
+    run: Run, name: str, host: str | None, ca_key: Path | None, out: Path | None, config_dir: PurePosixPath | None,
+    zone: str, token_lifetime: int, dry_run: bool, yes: bool, waits: bool,
+) -> None:  # fmt: skip
     """Add a new machine as the node NAME, and give it its replicas.
 
-    Prints the command to run on the new machine, and a single-use token that expires and is shown only once.
+    With --host, writes a folder like those of `tallymq cluster init`, with the settings of the other nodes and a
+    single-use token that expires. Without it, prints the token, only once, and a command to run on the new machine.
     """
 
     def change(admin: Admin, dry_run: bool) -> NodeChange:
         return admin.add_node(name, zone=zone, token_lifetime=length(token_lifetime), dry_run=dry_run)
 
-    _admit(run, change, f"Add {name}?", dry_run=dry_run, yes=yes, waits=waits)
+    newcomer = _Newcomer(name, host, ca_key, out, config_dir)
+    _admit(run, change, newcomer, f"Add {name}?", dry_run=dry_run, yes=yes, waits=waits)
 
 
 @node.command(
     examples=(
         "tallymq node replace node-2 node-4 --dry-run",
-        "tallymq node replace node-2 node-4",
+        "tallymq node replace node-2 node-4 --host mq4.example.com --ca-key tallymq-cluster/ca-key.pem",
         "tallymq node replace node-2 node-2           # it lost its disk",
     )
 )
 @click.argument("old", type=valid_text)
 @click.argument("new", type=valid_text)
+@folder_options
 @token_options
 @change_options
 @pass_run
 def replace(
-    run: Run, old: str, new: str, zone: str, token_lifetime: int, dry_run: bool, yes: bool, waits: bool
-) -> None:
+    run: Run, old: str, new: str, host: str | None, ca_key: Path | None, out: Path | None,
+    config_dir: PurePosixPath | None, zone: str, token_lifetime: int, dry_run: bool, yes: bool, waits: bool,
+) -> None:  # fmt: skip
     """Replace the node OLD with a new machine, as the node NEW.
 
     OLD keeps its replicas until NEW has joined. Give the same name twice for a node that lost its disk; its old
-    replicas are then removed at once.
+    replicas are then removed at once. The new machine joins as for `tallymq node add`.
     """
 
     def change(admin: Admin, dry_run: bool) -> NodeChange:
         return admin.replace_node(old, new, zone=zone, token_lifetime=length(token_lifetime), dry_run=dry_run)
 
-    _admit(run, change, f"Replace {old} by {new}?", dry_run=dry_run, yes=yes, waits=waits)
+    newcomer = _Newcomer(new, host, ca_key, out, config_dir)
+    _admit(run, change, newcomer, f"Replace {old} by {new}?", dry_run=dry_run, yes=yes, waits=waits)
 
 
 @node.command(examples=("tallymq node remove node-4 --dry-run", "tallymq node remove node-4 --yes"))
@@ -114,7 +162,14 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
 
 
 def _admit(
-    run: Run, change: Callable[[Admin, bool], NodeChange], question: str, *, dry_run: bool, yes: bool, waits: bool
+    run: Run,
+    change: Callable[[Admin, bool], NodeChange],
+    newcomer: _Newcomer,
+    question: str,
+    *,
+    dry_run: bool,
+    yes: bool,
+    waits: bool,
 ) -> None:
     """Show the plan, ask for confirmation, start the operation, and print how the new machine joins."""
     try:
@@ -122,12 +177,44 @@ def _admit(
     except Failure as failure:
         failure.definite = True if failure.name == Error.NO_AUTHORITY else failure.definite
         raise
+    folder = newcomer.folder(run)
     if dry_run:
         print_plan(run.printer, item_of(planned), planned.steps)
         return
     say_plan(run, planned.steps)
+    if newcomer.host is None and any(setup.public_listeners for setup in run.reader.survey().setups.values()):
+        run.printer.say("With --host, the new machine would get a settings file like its peers', for the systemd unit.")
+    if newcomer.ca_key:
+        run.printer.say(f"{newcomer.name} gets the CA's key.")
     confirm(question, yes=yes)
-    begun = change(run.writer, False)
+    if folder is None:
+        begun = change(run.writer, False)
+        _print_command(run, begun)
+    else:
+        out = (newcomer.out or Path(newcomer.name)).expanduser()
+        # Written first, so that a folder that cannot be written leaves no operation behind.
+        with new_folder(out, "Move it away, or choose another --out.") as draft:
+            folder.write(draft)
+            begun = change(run.writer, False)
+        _complete_folder(run, begun, folder, out)
+    run.printer.flush()
+    _wait_for_end(run, begun, waits=waits)
+
+
+def _complete_folder(run: Run, begun: NodeChange, folder: NodeFolder, out: Path) -> None:
+    assert begun.token is not None
+    try:
+        write_token(out, begun.token)
+    except OSError as error:
+        message = f"The operation has begun, but its token cannot be written to {out}: {error.strerror}."
+        raise Failure(Exit.FAILURE, message, hint="Cancel it with `tallymq operation cancel`.") from error
+    if run.printer.for_programs:
+        run.printer.one({**item_of(begun), "folder": str(out)}, ())
+    for line in folder.instructions(out):
+        run.printer.say(line)
+
+
+def _print_command(run: Run, begun: NodeChange) -> None:
     # Before waiting: the token is stored nowhere else.
     if run.printer.for_programs:
         run.printer.one(item_of(begun), ())
@@ -137,8 +224,6 @@ def _admit(
         )
         run.printer.say("shown this once, as its first line:")
         run.printer.heading(f"{begun.join_command}\n{begun.token}")
-    run.printer.flush()
-    _wait_for_end(run, begun, waits=waits)
 
 
 def _wait_for_end(run: Run, change: NodeChange, *, waits: bool) -> None:

@@ -104,6 +104,16 @@ def issuer_expiry_ms(files: TlsFiles) -> int:
     return max((int(issuer.not_valid_after_utc.timestamp() * 1_000) for issuer in issuers), default=0)
 
 
+def host_names(path: Path) -> frozenset[str]:
+    """Return the host names, in lower case, and the IP addresses of a certificate; none if it cannot be read."""
+    try:
+        certificate = x509.load_pem_x509_certificates(path.read_bytes())[0]
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (OSError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType, *UNREADABLE):
+        return frozenset()
+    return frozenset(str(name.value).lower() for name in names if isinstance(name, x509.DNSName | x509.IPAddress))
+
+
 def expiry_ms(path: Path) -> int:
     """Return the earliest expiry in a certificate chain as Unix milliseconds, or 0 if it cannot be read."""
     try:

@@ -23,6 +23,7 @@ from tallymq.service.auth.certificates import (
     check_gateway_certificate,
     check_server_certificate,
     expiry_ms,
+    host_names,
     issuer_expiry_ms,
     peer_files,
 )
@@ -47,6 +48,11 @@ class FileGroup:
         self._users: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
         self._in_use = self._seen = self._digests()
         self._problem = ""
+
+    @property
+    def has_files(self) -> bool:
+        """Whether there is anything to poll. `paths` may change, and a poll must follow when it becomes empty."""
+        return bool(self.paths or self._seen or self._in_use)
 
     @property
     def is_rejected(self) -> bool:
@@ -113,10 +119,16 @@ class Reloader:
         """When the certificates in use expire, by the name of their setting."""
         self.server.add(self._server_expiry, self.expiry_ms.update)
         self.peer.add(self._peer_expiry, self.expiry_ms.update)
-        groups = self.server, self.peer, self.authority, self.upstream
-        self._groups = {group.name: group for group in groups if group.paths}
+        self.server_names = self._read_server_names()
+        """The hosts for which the server certificate in use is valid."""
+        self.server.add(self._read_server_names, self._use_server_names)
         self._requested = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+
+    @property
+    def _groups(self) -> dict[str, FileGroup]:
+        groups = self.server, self.peer, self.authority, self.upstream
+        return {group.name: group for group in groups if group.has_files}
 
     def start(self) -> None:
         """Begin to watch the files. Call it once all users have been added."""
@@ -165,6 +177,13 @@ class Reloader:
             check_gateway_certificate(files)
         problem = validity_warning(files) if self._settings.gateway else check_own(files, self._settings.node)
         return f"peer_certificate {files.certificate} {problem}" if problem else ""
+
+    def _read_server_names(self) -> frozenset[str]:
+        path = self._settings.server_certificate
+        return host_names(path) if path else frozenset()
+
+    def _use_server_names(self, names: frozenset[str]) -> None:
+        self.server_names = names
 
     def _server_expiry(self) -> dict[str, int]:
         path = self._settings.server_certificate

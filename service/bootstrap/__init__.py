@@ -1,5 +1,6 @@
 """The joining node's side of `tallymqd --join`.
 
 `joining` runs the steps, `calls` authenticates and calls the cluster, and `files` writes the node's key, certificates
-and settings. The cluster's side is `core/admin/cluster/joining.py`.
+and settings. `first_start` joins from a settings file instead. The cluster's side is `core/admin/cluster/joining.py`,
+with `names`. `renewal` and `signing` keep the certificates and the CA's key of a running node current.
 """

@@ -92,8 +92,11 @@ class JoiningFiles:
 
     def check_is_new(self) -> None:
         """Raise DirectoryUnusable if the directory holds anything that joining did not put there."""
-        if self.has_joined:
-            return
+        if not self.has_joined:
+            self.check_is_empty()
+
+    def check_is_empty(self) -> None:
+        """Raise DirectoryUnusable if the directory holds more than an unfinished join leaves."""
         foreign = sorted(path.name for path in self.data.iterdir() if path.name not in _ALLOWED_ENTRIES)
         if foreign:
             raise DirectoryUnusable(

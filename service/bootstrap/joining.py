@@ -27,7 +27,7 @@ from tallymq.service.auth.certificates import check_server_certificate
 from tallymq.service.auth.tokens import SECRET_BYTES, Token, TokenUnreadable, parse
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed, ask, confirm_membership
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
-from tallymq.service.config.addresses import ANYWHERE, client_keys, http_keys, is_loopback
+from tallymq.service.config.addresses import ANYWHERE, client_keys, http_keys, is_loopback, reached_at
 from tallymq.service.config.loading import SETTINGS, load
 from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings, SettingsError
 from tallymq.service.config.text import trimmed
@@ -63,17 +63,17 @@ def parse_join_arguments(
         parsed = parse(trimmed(token))
     except TokenUnreadable as error:
         raise SettingsError(f"option --token: {error}") from None
-    if (files.certificate is None) != (files.key is None):
-        raise SettingsError("--tls-cert and --tls-key must be given together")
-    for option, path in (("--tls-ca", files.ca), ("--tls-cert", files.certificate), ("--tls-key", files.key)):
-        if path is not None and (problem := unreadable(path)):
-            raise SettingsError(f"option {option}: {problem}")
     check_client_files(files)
     return JoinArguments(addresses, parsed, files, environment, options)
 
 
 def check_client_files(files: ClientFiles) -> None:
     """Reject files that are not valid PEM: gRPC would report an unavailable cluster, after a minute of retries."""
+    if (files.certificate is None) != (files.key is None):
+        raise SettingsError("--tls-cert and --tls-key must be given together")
+    for option, path in (("--tls-ca", files.ca), ("--tls-cert", files.certificate), ("--tls-key", files.key)):
+        if path is not None and (problem := unreadable(path)):
+            raise SettingsError(f"option {option}: {problem}")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
         if files.ca is not None:
@@ -109,13 +109,8 @@ def join(arguments: JoinArguments) -> Path:
                 _check_same(files, arguments.token)
                 _confirm_membership(arguments, settings, files)
                 return files.settings
-            _check_ports(settings)
-            key = files.load_or_make_key()
-            reply = ask(arguments.addresses, arguments.token, arguments.files, _request(settings, arguments.token, key))
-            _check_reply(reply, arguments.token, key)
+            reply = redeem(arguments.addresses, arguments.token, arguments.files, settings, files)
             files.write_certificates(reply.certificate, reply.authority, reply.client_authority)
-            if reply.epoch:
-                write_epoch(files.data, EpochRecord(reply.epoch))
             values, members = _settings(reply, files, arguments)
             files.write_settings(values, members)
     except DirectoryUnusable as error:
@@ -123,6 +118,23 @@ def join(arguments: JoinArguments) -> Path:
     except OSError as error:
         raise JoinFailed(f"{error.filename or settings.data}: {error.strerror}") from None
     return files.settings
+
+
+def redeem(
+    addresses: tuple[Address, ...],
+    token: Token,
+    client_files: ClientFiles,
+    settings: ServerSettings,
+    files: JoiningFiles,
+) -> admin_pb2.JoinReply:
+    """Redeem the token with the key of `files`, record the cluster's epoch, and return the verified reply."""
+    _check_ports(settings)
+    key = files.load_or_make_key()
+    reply = ask(addresses, token, client_files, _request(settings, token, key))
+    _check_reply(reply, token, key)
+    if reply.epoch:
+        write_epoch(files.data, EpochRecord(reply.epoch))
+    return reply
 
 
 def _initial_settings(arguments: JoinArguments) -> ServerSettings:
@@ -200,11 +212,12 @@ def _check_ports(settings: ServerSettings) -> None:
 
 def _request(settings: ServerSettings, token: Token, key: ec.EllipticCurvePrivateKey) -> admin_pb2.JoinRequest:
     builder = x509.CertificateSigningRequestBuilder().subject_name(certificates.named(token.node))
+    reached = reached_at(settings)
     return admin_pb2.JoinRequest(
         token=token.text,
         certificate_request=builder.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM).decode(),
-        client_address=str(settings.advertise or settings.listen),
-        peer_address=str(settings.listen_peers),
+        client_address=reached.client or str(settings.advertise or settings.listen),
+        peer_address=reached.peer or str(settings.listen_peers),
         version=VERSION,
         format_version=FORMAT_VERSION,
         format_version_max=PARTIAL_REPLICATION_FORMAT_VERSION,

@@ -128,9 +128,12 @@ def reached_at(settings: ServerSettings) -> Reached:
     """Return the addresses that this node advertises.
 
     A bootstrap member uses its entry in `members`, with the port that it listens on if the host is the same. A node
-    that joined uses its listen addresses. Port 0 and wildcard hosts are never advertised.
+    that joined uses its listen addresses, because its entry may be its predecessor's. Only an entry that `advertise`
+    confirms stands in for a wildcard. Port 0 and wildcard hosts are never advertised.
     """
-    own = next((each for each in settings.members if each.node == settings.node and not settings.joins), None)
+    own = next((each for each in settings.members if each.node == settings.node), None)
+    if own and settings.joins and not (own.client == settings.advertise and is_wildcard(settings.listen_peers.host)):
+        own = None
     client = settings.advertise or _place(own.client if own else None, settings.listen)
     peer = _place(own.peer if own else None, settings.listen_peers)
     return Reached(_text(client), _text(peer))

@@ -71,8 +71,13 @@ def canonical_key(written: str) -> str:
     return next((each.key for each in SETTINGS if each.name == key), key)
 
 
-def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str, str]) -> ServerSettings:
-    """Return all settings; raises SettingsError. `options` are keys of the command line with their texts."""
+def load(
+    file: Path | None, environment: Mapping[str, str], options: Mapping[str, str], *, is_joining: bool = False
+) -> ServerSettings:
+    """Return all settings; raises SettingsError. `options` are keys of the command line with their texts.
+
+    With `is_joining`, the files that a node gets by joining need not exist yet.
+    """
     given = _collect(file, environment, options)
     defaults = {setting.key: parse_value(setting, setting.default) for setting in SETTINGS}
     _check_role(given)
@@ -92,15 +97,25 @@ def load(file: Path | None, environment: Mapping[str, str], options: Mapping[str
         explicit -= {"dead_letters_kept_ms"}
     of_features = {setting.key: values.pop(setting.key) for setting in FEATURE_SETTINGS}
     settings = ServerSettings(**values, of_features=of_features, explicit_keys=explicit, warnings=warnings)
+    settings = replace(settings, file=file, overridden_keys=frozenset(_collect(None, environment, options)))
     if "heartbeat_ms" not in given:
         # Shortening the election timeout should not require changing the heartbeat too.
         settings = replace(settings, heartbeat_ms=min(settings.heartbeat_ms, settings.election_ms_min // 2))
     try:
+        _check_files(settings, is_joining=is_joining)
         _check_together(settings)
     except _Contradiction as contradiction:
         where = " and ".join(dict.fromkeys(given[key].where for key in contradiction.keys if key in given))
         raise SettingsError(f"{where}: {contradiction}" if where else str(contradiction)) from None
     return settings
+
+
+def read_again(settings: ServerSettings, key: str) -> Any:  # noqa: ANN401 - any setting
+    """Return the value that a setting would have after a restart. Raises SettingsError."""
+    if settings.file is None or key in settings.overridden_keys:
+        return settings.value(key)
+    given = _from_file(settings.file).get(key)
+    return given.value if given else parse_value(_BY_KEY[key], _BY_KEY[key].default)
 
 
 def is_gateway(file: Path | None, environment: Mapping[str, str], options: Mapping[str, str]) -> bool:
@@ -317,7 +332,6 @@ def _members(tables: list[object], file: Path, text: str) -> tuple[MemberSetting
 
 def _check_together(settings: ServerSettings) -> None:
     """Reject combinations of settings that are impossible or unsafe."""
-    _check_files(settings)
     _check_jwt(settings)
     if settings.election_ms_max <= settings.election_ms_min:
         raise _Contradiction(
@@ -354,7 +368,7 @@ def _check_ports(settings: ServerSettings) -> None:
         )
 
 
-def _check_files(settings: ServerSettings) -> None:
+def _check_files(settings: ServerSettings, *, is_joining: bool) -> None:
     together = (
         ("server_certificate", settings.server_certificate, "server_key", settings.server_key),
         ("peer_certificate", settings.peer_certificate, "peer_key", settings.peer_key),
@@ -368,9 +382,10 @@ def _check_files(settings: ServerSettings) -> None:
         raise _Contradiction(("client_certificate_required",), "client_certificate_required needs client_ca")
     if settings.client_ca is not None and settings.server_certificate is None:
         raise _Contradiction(("client_ca",), "client_ca needs server_certificate")
+    awaited = (settings.peer_certificate, settings.peer_key, settings.peer_ca) if is_joining else ()
     for setting in SETTINGS:
         path = settings.value(setting.key)
-        if setting.unit == "PEM" and path is not None and (problem := unreadable(path)):
+        if setting.unit == "PEM" and path is not None and path not in awaited and (problem := unreadable(path)):
             raise _Contradiction((setting.key,), f"{setting.key}: {problem}")
 
 

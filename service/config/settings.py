@@ -125,7 +125,9 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     Setting("peer_certificate", "path", "", "PEM", "Certificate of this node for peers; its CN is the node's name."),
     Setting("peer_key", "path", "", "PEM", "Its private key."),
     Setting("peer_ca", "path", "", "PEM", "Certificate authority of all nodes."),
-    Setting("peer_ca_key", "path", "", "PEM", "Its private key; give it to two voters of shard 0 only."),
+    Setting(
+        "peer_ca_key", "path", "", "PEM", "Its private key; give it to two voters of shard 0. SIGHUP reads it again."
+    ),
     Setting("gateway", "flag", False, "", "Run a gateway, which holds no data, instead of a node."),
     Setting("upstream", "addresses", "127.0.0.1:7070", "", "Gateway: client addresses of nodes; option `--server`."),
     Setting("upstream_ca", "path", "", "PEM", "Gateway: authority of the nodes' client ports, if not `peer_ca`."),
@@ -388,6 +390,10 @@ class ServerSettings:
     """The settings that features declare, by key."""
     explicit_keys: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     """The keys that were set explicitly."""
+    file: Path | None = field(default=None, compare=False, repr=False)
+    """The settings file."""
+    overridden_keys: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    """The keys that the environment or the command line sets, whatever the file says."""
     warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)
     """What the operator should know about how the values were read."""
 

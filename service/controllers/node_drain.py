@@ -21,7 +21,7 @@ class NodeDrain:
 
     def __init__(self, cluster: Cluster, *, has_ca_key: bool) -> None:
         self._cluster = cluster
-        self._has_ca_key = has_ca_key
+        self.has_ca_key = has_ca_key
         self.alarm = Alarm(cluster.now_ms, self._transfer_all, log.bind(work="draining"))
 
     async def _transfer_all(self) -> None:
@@ -38,7 +38,7 @@ class NodeDrain:
         peers = shard.peer_progress()
         unfit = {peer.member for peer in peers if peer.lacks_space or peer.has_backlog or peer.has_slow_disk}
         fit = cluster.host.connected_peers().difference(unfit, cluster.layout.drained)
-        if shard is cluster.metadata and self._has_ca_key:
+        if shard is cluster.metadata and self.has_ca_key:
             running = lookup.running_operation(shard.view)
             if running is not None and running.waits_for:
                 # A leader that cannot sign the joining node's certificate would hand the shard back.

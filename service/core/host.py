@@ -212,6 +212,9 @@ class Host(Protocol):
     def admits(self, node: str) -> bool:
         """Return whether a connected node reports that it can admit new nodes."""
 
+    def set_admits(self, node: str, *, admits: bool) -> None:
+        """Record that this node, or a connected peer, has gained or lost the ability to admit joining nodes."""
+
     def service_peers(self) -> frozenset[str]:
         """Return the names of the nodes that `send_to_service` can reach now."""
 

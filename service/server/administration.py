@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.join_identity import join_identity
+from tallymq.service.bootstrap.names import SharedNames
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Authorizer
 from tallymq.service.core.admin.access.audit import AuditAdmin
@@ -50,13 +51,14 @@ class Administration:
         absences: Absences,
         group_lags: GroupLags,
         sources: ReportSources,
+        names: SharedNames,
     ) -> None:
         identity, add, is_standalone = join_identity(settings), dispatcher.add, not settings.members
         self.groups = add(GroupAdmin(cluster, authorizer, consumers, group_lags))
         self.tenants = add(TenantAdmin(cluster, authorizer))
         self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, sources, can_sign=identity.can_sign))
         self.membership = add(MembershipAdmin(cluster, identity, absences, is_standalone=is_standalone))
-        self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority))
+        self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority, names.find))
         add(self.groups.filter_claims)
         add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
         add(PurgeAdmin(cluster, authorizer))

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from random import SystemRandom
 from typing import Any
@@ -16,11 +17,12 @@ from tallymq.raftlog.node.host import Host, HostListener
 from tallymq.raftlog.node.shard_builder import wall_ms
 from tallymq.raftlog.settings import HostSettings, Member
 from tallymq.raftlog.transport.tls import accepting_context, check_own, dialling_context
-from tallymq.service.auth.authority import Authority, AuthorityUnusable, open_authority
+from tallymq.service.auth.authority import Authority, AuthorityUnusable
 from tallymq.service.auth.certificates import peer_files
 from tallymq.service.auth.join_identity import JoinIdentity, join_identity
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.bootstrap.renewal import Renewal
+from tallymq.service.bootstrap.signing import KeySetting, SignerAnnouncements
 from tallymq.service.config.addresses import dialable, reached_at
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.access import Recovery
@@ -57,6 +59,7 @@ class Node:
         self.events = Events()
         self.events.stopped.subscribe(self._fail)
         self.reloader = Reloader(settings)
+        self._ca_key = KeySetting(settings, self.reloader.authority)
         self._authority: Authority | None = None
         self.renewal: Renewal | None = None
         self._start_host = start_host
@@ -91,6 +94,11 @@ class Node:
         self._serving.grace_s = self.settings.drain_ms_max / 1_000 if grace_s is None else grace_s
         await self._components.stop()
 
+    def reload(self) -> None:
+        """Read `peer_ca_key` and the certificates again, as SIGHUP asks."""
+        self._ca_key.read_again()
+        self.reloader.request()
+
     def term_of(self, number: int) -> int | None:
         """Return a shard's current term, or None before the host has started or if there is no such shard."""
         shard = None if self.host is None else self.host.shards.get(number)
@@ -105,7 +113,7 @@ class Node:
             # Check before any file is created: with another node's certificate, every peer would reject this node.
             check_own(files, self.settings.node)
         try:
-            self._authority = open_authority(self.settings)
+            self._authority = self._ca_key.open()
         except AuthorityUnusable as error:
             raise StartFailedError(str(error)) from None
 
@@ -168,11 +176,15 @@ class Node:
         admin, reloader = parts.admin, self.reloader
 
         def use_identity(identity: JoinIdentity) -> None:
-            admin.membership.identity = identity
+            admin.membership.identity = replace(identity, can_sign=admin.nodes.can_sign)
 
         def use_authority(authority: Authority | None) -> None:
             assert self.renewal is not None
             admin.joining.authority = self.renewal.signer.authority = authority
+            can_sign = authority is not None
+            admin.nodes.can_sign = parts.nodes.node_drain.has_ca_key = can_sign
+            use_identity(admin.membership.identity)
+            announcements.announce(can_sign)
 
         if (files := peer_files(self.settings)) is None:
             return [reloader]
@@ -181,9 +193,10 @@ class Node:
         )
         reloader.peer.add(partial(join_identity, self.settings), use_identity)
         self.renewal = Renewal(self.settings, parts.cluster, parts.rpc, self._authority)
-        reloader.authority.add(partial(open_authority, self.settings), use_authority)
+        announcements = SignerAnnouncements(parts.cluster, parts.rpc, can_sign=admin.nodes.can_sign)
+        reloader.authority.add(self._ca_key.open, use_authority)
         parts.nodes.registry.revoked.subscribe(parts.access.authorizer.open_calls.recheck)
-        return [self.renewal, reloader]
+        return [self.renewal, announcements, reloader]
 
     def _nodes(self) -> list[NodeAddress]:
         settings = self.settings

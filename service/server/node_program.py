@@ -18,7 +18,7 @@ from tallymq.service.observability import logs
 from tallymq.service.observability.shard_events import ShardEvents
 from tallymq.service.server.announcements import greet
 from tallymq.service.server.node import Node, host_settings
-from tallymq.service.server.preflight import certificate_warnings, check_settings, check_writable
+from tallymq.service.server.preflight import certificate_warnings, check_before_joining, check_settings
 from tallymq.service.server.program import (
     FAILURE,
     OK,
@@ -55,11 +55,13 @@ def check(settings: ServerSettings, *, is_joining: bool) -> int:
     logs.set_up("error")
     if is_joining:
         # The cluster supplies the other settings.
-        check_writable(settings.data)
+        check_before_joining(settings)
     else:
         check_settings(settings)
     check_host_names(settings)
-    for warning in (*settings.warnings, *wildcard_warnings(settings), *certificate_warnings(settings)):
+    # A node with a settings file has its certificates only once it has joined.
+    of_certificates = [] if is_joining and settings.joins else certificate_warnings(settings)
+    for warning in (*settings.warnings, *wildcard_warnings(settings), *of_certificates):
         complain(f"warning: {warning}")
     nodes = settings.node if settings.processes == 1 else f"{settings.processes} nodes"
     say(f"The settings are valid: {nodes} on {settings.listen}, data in {settings.data.absolute()}")
@@ -73,7 +75,7 @@ async def run(settings: ServerSettings, supervisor: Supervisor | None = None, or
     node = Node(settings)
     if origin is not None:
         origin.term_of = node.term_of
-    reload_on_hangup(node.reloader.request)
+    reload_on_hangup(node.reload)
     try:
         if host_settings(settings).is_linked:
             # Find a wrong address before the data directory is made. The start itself reports a port that is in use.

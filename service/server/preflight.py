@@ -39,6 +39,13 @@ def check_settings(settings: ServerSettings) -> None:
         raise SettingsError(str(error)) from None
 
 
+def check_before_joining(settings: ServerSettings) -> None:
+    """Raise SettingsError for what would keep a node from starting, before its token is spent."""
+    open_tokens(settings)
+    open_secrets(settings)
+    check_writable(settings.data)
+
+
 def certificate_warnings(settings: ServerSettings) -> list[str]:
     """Return what is wrong with certificates that the node starts with, but that others will reject."""
     warnings = server_certificate_warnings(settings)

@@ -10,12 +10,14 @@ from tallymq.proto import relay_pb2
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.reloading import Reloader
+from tallymq.service.bootstrap.names import SharedNames
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.quotas import Exchange
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
 from tallymq.service.core.admin.cluster.erasure import ErasureAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
 from tallymq.service.core.admin.cluster.nodes import ReportSources
+from tallymq.service.core.admin.cluster.setup import Setups
 from tallymq.service.core.admin.topics import delayed
 from tallymq.service.core.api import Core
 from tallymq.service.core.broker import Broker
@@ -174,9 +176,14 @@ class Parts:
         dispatcher.add(ErasureAdmin(cluster, self.core.forwarding.at, self.shards.retention))
         dispatcher.add(MonitoringAdmin(cluster.node, settings.data, monitors.monitor.samples, monitors.monitor.flows))
         sources = ReportSources(
-            self.gateways.statuses, lambda: data.admission.policy.stage.value, monitors.warnings, reloader.expiry_ms
+            gateways=self.gateways.statuses,
+            overload_stage=lambda: data.admission.policy.stage.value,
+            warnings=monitors.warnings,
+            expiry_ms=reloader.expiry_ms,
+            setups=Setups(cluster, settings, reloader),
         )
-        used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources
+        names = SharedNames(cluster, sources.setups, self.rpc)
+        used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, names
         admin = Administration(dispatcher, cluster, settings, self.access.authorizer, self.core.pools, authority, *used)
         self.events.leadership.subscribe(admin.groups.filter_claims.leadership)
         return admin

@@ -548,3 +548,48 @@ def test_clocks_that_are_all_wrong_are_a_notice() -> None:
         "notice",
         True,
     )
+
+
+def set_up(whole: Survey) -> list[admin.NodeSetup]:
+    for each in whole.answers:
+        setup = admin.NodeSetup(
+            public_listeners=["listen", "listen_http"],
+            certificate_names=["10.0.0.9", "mq", f"alias-of-{each.node}"],
+            http_hosts=["mq"],
+            authority_end_time_ms=NOW_MS + 91 * DAY_MS,
+            former_addresses=["127.0.0.1:7470"],
+        )
+        each.report.setup.CopyFrom(setup)
+    return list(whole.setups.values())
+
+
+def test_a_node_that_lacks_the_fronts_or_names_of_its_peers_is_a_notice() -> None:
+    whole = well()
+    last = set_up(whole)[2]
+    assert examine(whole, {}, NOW_MS).findings == []
+    last.CopyFrom(admin.NodeSetup(public_listeners=["listen"]))
+    health = examine(whole, {}, NOW_MS)
+    assert found(health) == [("nodes", "notice", "n3"), ("certificates", "notice", "n3")]
+    assert "lacks `listen_http` beyond loopback, mq in `http_hosts`." in health.findings[0].message
+    assert "tallymq certs n3 --san 'n3' --san '10.0.0.9' --san 'mq' --node-of tally" in health.findings[1].action
+    whole.answers[2].report.ClearField("setup")
+    assert examine(whole, {}, NOW_MS).findings == [], "an earlier release reports nothing"
+
+
+def test_a_ca_that_expires_soon_is_a_notice() -> None:
+    whole = well()
+    set_up(whole)[1].authority_end_time_ms = NOW_MS + 89 * DAY_MS
+    assert found(examine(whole, {}, NOW_MS)) == [("certificates", "notice", "tally")]
+
+
+@pytest.mark.parametrize(
+    ("address", "severity"), [("127.0.0.1:7470", "notice"), ("localhost:7470", "notice"), ("127.0.0.1:7570", "problem")]
+)
+def test_a_silent_server_is_only_a_notice_if_its_node_has_left(address: str, severity: str) -> None:
+    whole = well()
+    set_up(whole)
+    for number, each in enumerate(whole.answers):
+        each.address = f"127.0.0.1:7{number}70"
+    asked = [Answer("", address, silent="connection refused"), *whole.answers]
+    merged = asyncio.run(_merge_answers({each.address: each for each in asked}))
+    assert found(examine(merged, {}, NOW_MS)) == [("nodes", severity, address)]

@@ -87,6 +87,8 @@ def join(operated, name, operation, joining):
 def add_node(operated, name):
     """Add a node, and check that no other node gets a replica."""
     add, wait = commands("Add nodes")
+    # These nodes share a machine. tests/deployment/theseus.py has one for each.
+    add = [word for word in add if word not in ("--host", "mq4.example.com")]
     begun = operated.ask(*(word.replace("node-4", name) for word in add))
     assert {step["node"] for step in begun["steps"] if step["kind"] == "copy"} == {name}
     join(operated, name, begun["operation"]["operation"], Joining(begun["join_command"], begun["token"]))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec import inspect
 
-from tallymq.service.bootstrap import renewal
+from tallymq.service.bootstrap import names, renewal, signing
 from tallymq.service.controllers import access
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.admin.transactions.timeline import EventKind
@@ -22,6 +22,8 @@ RECORD = Path(__file__).with_name("forwarded_calls.txt")
 SIGNATURES = {name: signature_of(row.handler) for name, row in BY_NAME.items()} | {
     access.METHOD: access.SIGNATURE,
     renewal.METHOD: renewal.RENEW,
+    signing.METHOD: signing.ANNOUNCE,
+    names.METHOD: names.DESCRIBE,
     directory.METHOD: directory.POLL,
     exchange.METHOD: exchange.SIGNATURE,
     sessions.HOLD: sessions.HOLD_SIGNATURE,

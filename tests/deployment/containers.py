@@ -40,8 +40,11 @@ class Container:
     def stop(self):
         """Send SIGTERM to process 1, which must exit cleanly."""
         if self.process.poll() is None:
-            psutil.Process(self.process.pid).children()[0].send_signal(signal.SIGTERM)
+            self.send_signal(signal.SIGTERM)
             assert self.process.wait(TIMEOUT_S) == 0
+
+    def send_signal(self, number):
+        psutil.Process(self.process.pid).children()[0].send_signal(number)
 
     def wait_until(self, what, look):
         """Wait for a condition, but fail at once if the container exits."""
@@ -95,6 +98,15 @@ class Engine:
         directory = directory or image_stage()["WORKDIR"]
         log = self.folder / f"{name}.log"
         return Container(self.network.wrapper(name), log, directory, read_only={"/etc/hosts": self._hosts})
+
+    def point(self, name, machines):
+        """Let a further name resolve to the addresses of these machines."""
+        before = self._hosts.read_text()
+        lines = [line for line in before.splitlines() if line.strip() and line.split()[1:] != [name]]
+        lines += [f"{self.network.addresses[machine]} {name}" for machine in machines]
+        # In place and never empty, because running containers have the file mounted.
+        with self._hosts.open("r+") as hosts:
+            hosts.write("\n".join([*lines, ""]).ljust(len(before), "\n"))
 
     def volume(self, name):
         """Return a directory of the image's user, which is empty at first."""

@@ -54,7 +54,8 @@ def image_environment():
     return dict(each.split("=", 1) for each in shlex.split(image_stage()["ENV"]) if not each.startswith("PATH="))
 
 
-def runbook(page, heading):
+def runbook(page, heading, language="sh"):
     """Return the command lines under a heading."""
     section = (ROOT / f"docs/runbooks/{page}.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return "".join(re.findall(r"^```sh\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)).splitlines()
+    blocks = re.findall(rf"^```{language}\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)
+    return "".join(blocks).replace("\\\n", "").splitlines()

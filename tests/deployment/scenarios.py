@@ -10,6 +10,7 @@ from pathlib import Path
 from tests.deployment.containers import Engine
 from tests.deployment.files import TIMEOUT_S, image_environment, image_stage, render_compose, runbook
 from tests.deployment.kubernetes import Kubernetes
+from tests.deployment.theseus import Ship
 from tests.support.waiting import wait_for
 
 ENTRYPOINT = json.loads(image_stage()["ENTRYPOINT"])
@@ -54,6 +55,25 @@ def three_machines(engine):
     expect_strangers_to_be_denied(engine, "tallymq-cluster/ca.pem", "mq3.example.com")
     engine.operator.shell(" && ".join(runbook("deployment", "Connecting the applications")))
     engine.operator.shell("tallymq --credential-file bank-a.key message publish transfers hello --key bob")
+
+
+def ship_of_theseus(engine):
+    ship = Ship(engine)
+    ship.deploy()
+    first = ship.served_by(1)
+    with ship.transfers():
+        assert "only node-1 can sign" in ship.replace(2, by=4, with_key=False)
+        ship.make_signer(4)
+        # Only the key that node-4 took while running can admit the successor.
+        ship.kill(1)
+        ship.replace(1, by=5, with_key=True)
+        assert "Warning" not in ship.replace(3, by=6, with_key=False)
+        for number in (4, 5, 6):
+            ship.restart(number)
+    assert [ship.served_by(number) for number in (4, 5, 6)] == [first] * 3
+    assert ship.signers() == [4, 5]
+    assert ship.notices() == []
+    assert "first-transfer" in ship.run("tallymq message tail archive").stdout
 
 
 def one_container(engine):

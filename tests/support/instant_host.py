@@ -251,6 +251,9 @@ class InstantHost:
     def admits(self, node: str) -> bool:
         return node in self.admitting & self.connected
 
+    def set_admits(self, node: str, *, admits: bool) -> None:
+        self.admitting = self.admitting | {node} if admits else self.admitting - {node}
+
     def membership(self, shard: int) -> Membership:
         if self.node in self.shards[shard].voters:
             return "voter"

@@ -255,11 +255,11 @@ class Authorizer:
 
     def _not_an_operator(self, principal: Principal, action: Action) -> Refused | None:
         if self.operators and principal.name not in self.operators:
-            caller = principal.name or "a client without a certificate"
+            caller = principal.name or "a client without an access key or a certificate"
             return Refused(Error.NOT_AN_OPERATOR, f"{caller} is not in `operators`")
         needs_name = self.nodes_need_name or (self.has_peer_certificates and principal.is_public)
         if action is not Action.FORCE_DECISION and needs_name and not principal.name:
-            return Refused(Error.NOT_AN_OPERATOR, "a client without a certificate, and no `operators` are set")
+            return Refused(Error.NOT_AN_OPERATOR, "a client without an access key or a certificate")
         return None
 
     def _would_deny(self, principal: Principal, action: Action, resource: Resource, error: Refused) -> None:

@@ -9,7 +9,6 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import initial_configuration
-from tallymq.service.core.admin.cluster.membership import NO_SIGNER_WARNING
 from tests.service.core.admin.test_operations import NAMES, add, of_three, refused
 from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority
@@ -65,22 +64,28 @@ async def test_an_unreachable_signer_is_retryable_unless_it_is_being_replaced(tm
         await node.admin.AddNode(add(), timeout=SECONDS)
 
 
-async def test_removing_the_last_signer_gives_a_warning(tmp_path: Path) -> None:
+async def test_a_plan_warns_if_it_leaves_fewer_than_two_signers_or_three_nodes(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node-1")
     given = {"peer_certificate": str(files.certificate), "peer_key": str(files.key), "peer_ca": str(files.ca)}
     async with running(tmp_path, instant=True, **given) as node:
         await of_three(node)
 
-        async def warned(node_name: str) -> list[int]:
-            request = A.RemoveNodeRequest(node=node_name, dry_run=True)
-            reply = await node.admin.RemoveNode(request, timeout=SECONDS)
-            return [step.kind for step in reply.steps if step.text.endswith(NO_SIGNER_WARNING)]
+        async def removal(name: str) -> str:
+            request = A.RemoveNodeRequest(node=name, dry_run=True)
+            return (await node.admin.RemoveNode(request, timeout=SECONDS)).steps[-1].text
+
+        async def replacement(old: str, new: str) -> str:
+            request = A.ReplaceNodeRequest(node=old, by=new, dry_run=True)
+            return (await node.admin.ReplaceNode(request, timeout=SECONDS)).steps[-1].text
 
         node.host.admitting = {"node-2"}
-        assert await warned("node-2") == [A.PLAN_STEP_KIND_TAKE_AWAY]
-        assert await warned("node-3") == []
-        replace = A.ReplaceNodeRequest(node="node-2", by="node-4", dry_run=True)
-        steps = (await node.admin.ReplaceNode(replace, timeout=SECONDS)).steps
-        assert steps[-1].text.endswith(NO_SIGNER_WARNING), "it lets the other one in, and goes"
+        assert "no reachable voter of shard 0 can sign" in await removal("node-2")
+        assert "no reachable voter of shard 0 can sign" in await replacement("node-2", "node-4")
+        assert "only node-2 can sign" in (await node.admin.AddNode(add(dry_run=True), timeout=SECONDS)).steps[-1].text
         node.host.admitting = {"node-2", "node-3"}
-        assert await warned("node-2") == []
+        assert "To make node-1 a signer, set `peer_ca_key`" in await removal("node-2")
+        for new in ("node-2", "node-4"):
+            assert f"{new} gets the CA's key (--host with --ca-key), only node-3" in await replacement("node-2", new)
+        assert "Warning" not in await replacement("node-1", "node-4")
+        assert "sign" not in await removal("node-1")
+        assert "two nodes tolerate no loss" in await removal("node-1")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 
 import structlog
@@ -66,7 +66,9 @@ class JoinAdmin:
         settings: ServerSettings,
         identity: JoinIdentity,
         authority: Authority | None,
+        shared_names: Callable[[], Awaitable[list[str]]],
     ) -> None:
+        self._shared_names = shared_names
         self._cluster = cluster
         self._authorizer = authorizer
         self._settings = settings
@@ -130,14 +132,17 @@ class JoinAdmin:
         command = Join(parsed.node, parsed.digest, signing.key_digest, str(client), peer.host, peer.port)
         # Check the token before proposing, so that wrong guesses never reach the log.
         check_applies(metadata, command)
-        if self._identity.needs_certificate and self.authority is None:
+        # Held here, because a reload may take the key away during the call.
+        authority = self.authority if self._identity.needs_certificate else None
+        if self._identity.needs_certificate and authority is None:
             raise await self._transfer_to_signer()
         self._check_hosts(parsed.node, (client.host, peer.host))
         if is_loopback(peer.host) and not is_loopback(self._settings.listen_peers.host):
             raise Refused(Error.WRONG_ADDRESS, f"{peer} is on loopback")
+        shared_names = await self._shared_names() if authority and self._identity.is_tls else []
         await self._check_predecessor_removed(parsed.node)
         await self._cluster.require(metadata, command)
-        return self._admission(signing, [client.host, peer.host])
+        return self._admission(signing, [client.host, peer.host, *shared_names], authority)
 
     async def _transfer_to_signer(self) -> Refused:
         """Transfer metadata leadership to a node with the CA key. Return the redirect to it, or why that failed."""
@@ -211,8 +216,8 @@ class JoinAdmin:
         is_known = newest.node == newest.by or any(node in (each.node, each.by) for each in earlier)
         return is_known or len(earlier) + 1 == OPERATIONS_KEPT
 
-    def _admission(self, signing: SigningRequest, hosts: list[str]) -> Admission:
-        settings, authority = self._settings, self.authority if self._identity.needs_certificate else None
+    def _admission(self, signing: SigningRequest, hosts: list[str], authority: Authority | None) -> Admission:
+        settings = self._settings
         client_ca = settings.client_ca if settings.client_certificate_required else None
         return Admission(
             node=signing.node,

@@ -70,7 +70,6 @@ from tallymq.txn.queries import lookup
 TOKEN_LIFETIME_MS_DEFAULT = 3_600_000
 NUMBER_MAX = (1 << 63) - 1
 TEXT_BYTES_MAX = 1_024
-NO_SIGNER_WARNING = "No node can join after that: none of the remaining reachable voters of shard 0 has `peer_ca_key`."
 
 _TRANSFER_ERRORS = {
     ChangeRejection.NOT_A_VOTER: Error.NOT_A_VOTER,
@@ -269,7 +268,7 @@ class MembershipAdmin:
         `without` is a node that will be unavailable, or no longer a voter, when the new node joins.
         """
         voters = [node for node in self._cluster.metadata.voters if node != without]
-        if not self.identity.needs_certificate or self._can_sign(voters):
+        if not self.identity.needs_certificate or self._signers(voters):
             return
         if unreachable := [node for node in voters if node not in reachable_nodes(self._cluster)]:
             # A retryable error, because one of them may have the key and be back soon.
@@ -277,10 +276,10 @@ class MembershipAdmin:
             raise Refused(Error.NODE_UNREACHABLE, detail)
         raise Refused(Error.NO_AUTHORITY, f"the voters of the metadata shard are {', '.join(voters)}")
 
-    def _can_sign(self, nodes: Iterable[str]) -> bool:
-        """Return whether one of these nodes is reachable and can sign a new node's certificate."""
+    def _signers(self, nodes: Iterable[str]) -> list[str]:
+        """Return those of these nodes that are reachable and can sign a new node's certificate."""
         own = {self._cluster.node} if self.identity.can_sign else set()
-        return any(node in own or self._cluster.host.admits(node) for node in nodes)
+        return [node for node in nodes if node in own or self._cluster.host.admits(node)]
 
     def _registered(self) -> frozenset[str]:
         """Return the registered nodes that have not been removed."""
@@ -372,14 +371,12 @@ class MembershipAdmin:
         desired = self._desired(adding=adding, removing=removing, zone=zone)
         joining, emptied = adding if joins else "", adding if adding == removing else ""
         steps = plans.to_reach(replicas, desired, joining=joining, emptied=emptied)
-        if (
-            removing
-            and self.identity.needs_certificate
-            and not self._can_sign(desired[METADATA_SHARD].voters - {joining})
-        ):
-            for step in steps:
-                if step.node == removing and step.kind is StepKind.REMOVE_REPLICA:
-                    step.text += " " + NO_SIGNER_WARNING
+        voters = desired[METADATA_SHARD].voters
+        warnings = [plans.redundancy_warning(voters)] if removing and not adding else []
+        if self.identity.needs_certificate:
+            warnings.append(plans.signer_warning(voters, self._signers(voters - {joining}), joining))
+        if steps:
+            steps[-1].text = " ".join(filter(None, (steps[-1].text, *warnings)))
         return steps
 
     async def _transfer(self, shard: Shard, node: str) -> None:

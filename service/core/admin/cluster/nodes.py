@@ -22,8 +22,9 @@ from tallymq.raftlog.settings import SHARDS_MAX
 from tallymq.service.auth.certificates import SHOWN_TO
 from tallymq.service.config.addresses import is_public
 from tallymq.service.config.settings import ServerSettings
-from tallymq.service.core.access.authorizer import Authorizer, Principal
+from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
 from tallymq.service.core.admin.cluster.largest_topics import LargestTopics, TopicSpace
+from tallymq.service.core.admin.cluster.setup import NodeSetup, Setups
 from tallymq.service.core.admin.cluster.topology import reachable_nodes
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
@@ -140,6 +141,7 @@ class NodeReport:
     warnings: Warnings = Warnings()
     cpu_ms: int = 0
     state_bytes: int | None = None
+    setup: NodeSetup | None = None
     disk: DiskStatus | None = None
     largest_topics: Sequence[TopicSpace] = ()
     """Empty unless the disk is nearly full."""
@@ -194,6 +196,7 @@ class ReportSources:
     warnings: Callable[[], Warnings]
     expiry_ms: Mapping[str, int]
     """When the certificates in use expire, by setting."""
+    setups: Setups
 
 
 class NodeAdmin:
@@ -214,7 +217,7 @@ class NodeAdmin:
         self._authorizer = authorizer
         self._group_lags = group_lags
         self._free_bytes_min = settings.free_bytes_min
-        self._can_sign = can_sign
+        self.can_sign = can_sign
         self._admits_anyone = is_public(settings) and not settings.client_certificate_required
         self._started_ns = time.monotonic_ns()
         self._largest_topics = LargestTopics(cluster)
@@ -247,6 +250,7 @@ class NodeAdmin:
             times = report.time_ms, report.uptime_ms
             report = NodeReport(report.version, *times, 0, 0, 0, "", {}, [], 0, 0, False, report.removed, False, [], [])
         elif report is not None:
+            report = replace(report, setup=self._setup_for(principal))
             if with_dead_letters:
                 totals = await self._count_dead_letters()
                 report = replace(
@@ -289,6 +293,11 @@ class NodeAdmin:
                 self._dead_letters = totals_by_group(counted)[:GROUPS_COUNTED_MAX]
             return self._dead_letters
 
+    def _setup_for(self, principal: Principal) -> NodeSetup:
+        setups = self._sources.setups
+        may_add_nodes = self._authorizer.allows(principal, Action.CHANGE_NODES, Resource("cluster", ""))
+        return replace(setups.describe(), settings=setups.inherited_settings() if may_add_nodes else "")
+
     def _node_report(self) -> NodeReport:
         host = self._cluster.host
         admits_anyone = self._admits_anyone or any(each.admits_anyone for each in self._sources.gateways())
@@ -307,7 +316,7 @@ class NodeAdmin:
             connected_nodes=sorted(host.connected_peers()),
             shards=len(self._cluster.shards),
             shards_led=len(self._cluster.led()),
-            can_sign=self._can_sign,
+            can_sign=self.can_sign,
             removed=host.is_removed,
             rejects_new_replicas=host.rejects_new_replicas,
             group_lags=[replace(lag, age_ms=max(0, lag.age_ms)) for lag in self._group_lags.shown],

@@ -15,6 +15,9 @@ from tallymq.raftlog.membership import VOTERS_MAX
 from tallymq.raftlog.node.placement import DesiredMembers
 from tallymq.service.core.errors import SHARDS_NAMED_MAX, Error, Refused
 
+SIGNERS_MIN = 2
+"""With fewer, the loss of one node can leave no node that could admit its replacement."""
+
 
 class StepKind(Enum):
     """What a step does to its node."""
@@ -88,6 +91,29 @@ def to_drain(node: str, shards: Sequence[Replicas], available: frozenset[str]) -
                 Error.WOULD_LOSE_QUORUM, f"{detail}; drained or down would be {_named(each.voters - available)}"
             )
     return _transfer_away(node, shards)
+
+
+def redundancy_warning(voters: frozenset[str]) -> str:
+    """Return a warning if these voters of the metadata shard tolerate no loss, or else ""."""
+    if len(voters) > 2:
+        return ""
+    subject = "two nodes tolerate" if len(voters) == 2 else "one node tolerates"
+    return (
+        f"Warning: {subject} no loss, so the cluster will stop whenever {' or '.join(sorted(voters))} is down. "
+        "To avoid that, add a node first, or use `tallymq node replace`."
+    )
+
+
+def signer_warning(voters: frozenset[str], signers: Sequence[str], joining: str) -> str:
+    """Return a warning if too few of these voters of the metadata shard can sign certificates, or else ""."""
+    if len(signers) >= min(SIGNERS_MIN, len(voters)):
+        return ""
+    unless = f"unless {joining} gets the CA's key (--host with --ca-key), " if joining in voters else ""
+    who = f"only {signers[0]}" if signers else "no reachable voter of shard 0"
+    warning = f"Warning: {unless}{who} can sign certificates after that, and no node can join without a signer."
+    if candidates := sorted(voters - {*signers, joining}):
+        warning += f" To make {' or '.join(candidates)} a signer, set `peer_ca_key` there and send the node SIGHUP."
+    return warning
 
 
 def check_removal(node: str, shards: Sequence[Replicas], reachable: Collection[str]) -> None:

@@ -148,9 +148,10 @@ async def test_anonymous_clients_cannot_change_a_cluster_with_certificates(tmp_p
     }  # fmt: skip
     async with running(tmp_path, instant=True, **options) as node:
         before = node.host.digest()
-        with pytest.raises(Refused, match="operators") as caught:
+        with pytest.raises(Refused, match="without an access key") as caught:
             await method(node, call)(changes()[call], Principal(""))
         assert (caught.value.name, caught.value.row.definite) == ("NOT_AN_OPERATOR", True)
+        assert "--credential-file" in caught.value.row.hint
         assert node.host.digest() == before
         with pytest.raises(Refused) as caught:
             await method(node, call)(changes()[call], Principal("han"))

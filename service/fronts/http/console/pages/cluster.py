@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
-from tallymq._cluster.joining import admitting, join_command
+from tallymq._cluster.joining import join_command
 from tallymq._cluster.progress import UNENDED, line_of, picture_of
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.exceptions import TallyError
@@ -96,18 +96,18 @@ def _plan(reply: pb.AddNodeReply | pb.ReplaceNodeReply | pb.RemoveNodeReply | pb
 
 
 async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.ReplaceNodeReply, str]:
-    """Add a node, or replace the one in `old`. Return the reply, and the addresses that the new one joins at."""
+    """Add a node, or replace the one in `old`. Return the reply, and the command with which the new one joins."""
     try:
-        addresses = admitting(await survey(visit))
+        command = join_command(await survey(visit))
     except TallyError as failure:
         raise Refused(Error.NO_AUTHORITY, message=failure.message) from None
     name, zone = visit.text("name"), visit.text("zone")
     lifetime_ms = visit.parsed("token_lifetime", parsing.duration, 0)
     if old := visit.text("old"):
         replacing = pb.ReplaceNodeRequest(node=old, by=name, zone=zone, token_lifetime_ms=lifetime_ms, dry_run=dry_run)
-        return await visit.admin.replace_node(replacing, visit.principal), addresses
+        return await visit.admin.replace_node(replacing, visit.principal), command
     adding = pb.AddNodeRequest(node=name, zone=zone, token_lifetime_ms=lifetime_ms, dry_run=dry_run)
-    return await visit.admin.add_node(adding, visit.principal), addresses
+    return await visit.admin.add_node(adding, visit.principal), command
 
 
 async def _ask_admit(visit: Visit) -> Prompt:
@@ -127,8 +127,8 @@ async def _ask_admit(visit: Visit) -> Prompt:
 
 
 async def _run_admit(visit: Visit) -> View:
-    reply, addresses = await _admit(visit, dry_run=False)
-    return View("join.html", {"reply": reply, "command": join_command(addresses), "name": visit.text("name")})
+    reply, command = await _admit(visit, dry_run=False)
+    return View("join.html", {"reply": reply, "command": command, "name": visit.text("name")})
 
 
 async def _ask_remove(visit: Visit) -> Prompt:
