@@ -37,7 +37,7 @@ export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
 	soak-chaos soak-product static-checks conventions long-python314 soak-python314 catalogue \
-	oldest-drivers python312 python313 long-guard312 long-guard313
+	oldest-drivers agents python312 python313 long-guard312 long-guard313
 
 help: ## List the targets
 	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
@@ -122,6 +122,13 @@ build/oldest-drivers: pyproject.toml tests/sdk/catalogue/oldest.py | .venv/insta
 	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-deps --no-compile --target $@ \
 		$$($(BIN)/python tests/sdk/catalogue/oldest.py)
 
+agents: build/agents ## Install the tracing agents that the client is tested under
+
+AGENTS := ddtrace==4.16.1 elastic-apm==6.26.3 newrelic==14.1.0 sentry-sdk==3.1.0
+build/agents: Makefile constraints.txt | .venv/installed
+	@rm -rf $@
+	@PYTHONSAFEPATH= $(BIN)/pip install -qq --no-compile --constraint constraints.txt --target $@ $(AGENTS)
+
 demo: $(or $(wildcard .venv/installed),.venv/runs) ## Transfers between two SQLite banks on one node, with kill -9
 	@PYTHONPATH='$(CURDIR)/examples/bank' $(BIN)/python examples/bank/demo.py
 
@@ -194,7 +201,7 @@ long-python314: .venv/installed
 	@$(call needs,python314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
-catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=oldest or released)
+catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=connection, oldest or released)
 	@$(PYTEST) --quiet -rN tests/sdk/catalogue/test_catalogue.py::test_$(or $(WITH),current) $(ARGS)
 
 long-faults: .venv/installed
@@ -214,10 +221,10 @@ soak-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql' --durations 12 \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
-# The oldest drivers are compiled for the Python of .venv.
+# The oldest drivers and the agents are compiled for the Python of .venv.
 soak-python314: .venv/installed
 	@$(call needs,python314); $(call install_into,python314) $(SDK_SOAK_TOOLS); \
-	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql and not needs_oldest_drivers' tests/sdk \
+	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql and not needs_oldest_drivers and not needs_agents' tests/sdk \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 soak-faults: .venv/installed
