@@ -98,10 +98,10 @@ class Adapter(ABC):
         """Return whether a commit that raised this error may still have taken effect."""
         return errors.is_ambiguous(self.dialect, error)
 
-    def prepare(self, connection: Any, policy: Policy) -> None:
+    def prepare(self, policy: Policy) -> None:
         """Make the process-wide changes that a guard needs. The first call is slow, so it should precede BEGIN."""
         if policy.is_process_wide:
-            route({self.package: Need.STATEMENTS if policy.only_watches else Need.ALL}, connection)
+            route({self.package: Need.STATEMENTS if policy.only_watches else Need.ALL})
 
     @abstractmethod
     def hook(self, connection: Any, guard: Any) -> Hooks:

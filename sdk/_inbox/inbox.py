@@ -383,7 +383,7 @@ class Inbox:
         self._published = None
         try:
             if policy is not None:
-                adapter.prepare(connection, policy)
+                adapter.prepare(policy)
             yield adapter.begin(connection)
             self._cause.set()
             with self._cause.on(connection):

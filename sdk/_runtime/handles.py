@@ -6,10 +6,10 @@ import os
 from typing import Unpack
 
 from tallymq._base.flows import Flow
-from tallymq._base.records import outgoing
+from tallymq._base.records import Outgoing, outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.guard import Guard
-from tallymq._db.guard.repeats import is_dropped
+from tallymq._db.guard.repeats import queue_or_hold
 from tallymq._inbox.causes import identified
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -67,8 +67,11 @@ class BaseTransaction(Forkable):
         self._require_open()
         with self._transactions.publishing(self._work.connection):
             sent = outgoing(topic, body, self._settings.compression, self._settings.encoder, **options)
-            if not is_dropped(sent) and (named := identified(self._work.connection, sent)) is not None:
-                self._work.add(named)
+            queue_or_hold(sent, self._queue)
+
+    def _queue(self, message: Outgoing) -> None:
+        if (named := identified(self._work.connection, message)) is not None:
+            self._work.add(named)
 
     @property
     def message_ids(self) -> list[str]:

@@ -20,7 +20,7 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of, unscoped
-from tallymq._db.guard.repeats import is_dropped
+from tallymq._db.guard.repeats import queue_or_hold
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
@@ -216,9 +216,12 @@ class Registry(ABC):
                 sent = with_request_id(sent, request_id, db)
             if db is None:
                 return sent
-            if not is_dropped(sent) and (named := identified(db, sent)) is not None:
-                self._publish_with(db, named, timeout_s)
+            queue_or_hold(sent, lambda message: self._publish_identified(db, message, timeout_s))
         return None
+
+    def _publish_identified(self, db: object, message: Outgoing, timeout_s: float | None) -> None:
+        if (named := identified(db, message)) is not None:
+            self._publish_with(db, named, timeout_s)
 
     def _publish_with(self, connection: object, message: Outgoing, timeout_s: float | None) -> None:
         """Queue a message for the commit of a bound session, a block or a handler's transaction."""

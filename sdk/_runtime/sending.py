@@ -121,7 +121,7 @@ def begin(work: UnitOfWork, policy: Policy) -> Flow[None]:
     # Open the runtime before BEGIN. Its startup probes need a connection, and after BEGIN this block may hold the last
     # connection of a pooler.
     yield OPEN
-    work.adapter.prepare(work.connection, policy)
+    work.adapter.prepare(policy)
     yield from begin_block(work.adapter, work.connection)
     try:
         work.guard = Guard(work.adapter, work.connection, work.outgoing, policy, has_queried=False)

@@ -152,7 +152,7 @@ class SqlAlchemyAdapter(Adapter):
 
     has_open_savepoint = may_be_nested
 
-    def prepare(self, connection: Any, policy: Policy) -> None:
+    def prepare(self, policy: Policy) -> None:
         """See `Adapter`."""
         if not policy.is_process_wide:
             return
@@ -264,9 +264,9 @@ class AsyncSqlAlchemyAdapter(Adapter):
         """See `Adapter`."""
         return await connection.run_sync(self._blocking.is_undone)
 
-    def prepare(self, connection: Any, policy: Policy) -> None:
+    def prepare(self, policy: Policy) -> None:
         """See `Adapter`."""
-        self._blocking.prepare(connection, policy)
+        self._blocking.prepare(policy)
 
     def hook(self, connection: AsyncConnection | AsyncSession, guard: Guard) -> Hooks:
         """See `Adapter`."""

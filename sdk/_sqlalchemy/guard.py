@@ -267,6 +267,7 @@ class _SessionCheckpoints(Checkpoints):
     def set(self) -> Flow[None]:
         yield from self.release()
         yield self._guarded.call(self._begin_nested)
+        self._listeners.note_checkpoint()
         if self._session.expire_on_commit:
             self._session.expire_all()
 
@@ -303,6 +304,7 @@ class _SessionCheckpoints(Checkpoints):
         self._nested = None
 
     def restore(self) -> Flow[None]:
+        self._listeners.note_rollback()
         if self._nested is None:
             # A COMMIT statement has set this checkpoint, unknown to the session.
             self._session.expunge_all()

@@ -28,9 +28,10 @@ class ListenerInputs:
         variables += [each for variable in variables for each in _attributes_of(variable)]
         self._drained = [each for each in variables if isinstance(each, _CONTAINERS) and not each]
 
-    def have_grown(self) -> bool:
-        """Return whether the application has added anything since."""
-        return any(self._drained) or bool(Counter(map(id, _values_of(self._session))) - Counter(map(id, self._values)))
+    def growth(self) -> int:
+        """Return how many values the application has added since."""
+        added = Counter(map(id, _values_of(self._session))) - Counter(map(id, self._values))
+        return sum(map(len, self._drained)) + added.total()
 
 
 def _values_of(session: Session) -> list[object]:

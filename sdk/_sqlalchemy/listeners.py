@@ -39,7 +39,7 @@ _REPEAT_DROPPED = (
 )
 _REPEAT_SENT = (
     "%s:%d: before_commit listeners have published the same message at two commits of one transaction, and both are "
-    "sent. after_commit runs only at the end, so clear the published events in before_commit itself"
+    "sent. If that is one event, clear the published events in before_commit: after_commit runs only at the end"
 )
 
 
@@ -59,6 +59,7 @@ class CommitListeners:
         """Set if a needless further run might publish a message again, or overwrite what `after_commit` needs."""
         self._last_run: dict[History, ListenerRun] = {}
         """The latest run, under the history of its call. The next call of a group repeats nothing of it."""
+        self._run_at_checkpoint = self._last_run
         self._loaded: weakref.WeakKeyDictionary[InstanceState[Any], dict[str, object]] = weakref.WeakKeyDictionary()
         """The attributes that each object had loaded at the application's commits."""
 
@@ -92,10 +93,18 @@ class CommitListeners:
                 loaded = {name: value for name, value in state.dict.items() if name in state.manager}
                 self._loaded.setdefault(state, {}).update(loaded)
 
+    def note_checkpoint(self) -> None:
+        """Record that a rollback will keep the messages of the latest run."""
+        self._run_at_checkpoint = self._last_run
+
+    def note_rollback(self) -> None:
+        """Forget a run whose commit has failed, since its messages are withdrawn."""
+        self._last_run = self._run_at_checkpoint
+
     def _skips_repeat(self, listeners: list[Any]) -> bool:
         if self._guard.policy.listener_rule == "0.4":
             return self.have_run and not self._guard.history.has_uncommitted_work
-        if self._inputs is None or self._inputs.have_grown():
+        if self._inputs is None or self._inputs.growth():
             return False
         _site_of(listeners[0]).log_once(logging.WARNING, _NOT_REPEATED)
         return True
@@ -105,17 +114,25 @@ class CommitListeners:
         history = self._guard.history
         previous = self._last_run.get(history)
         is_unasked = is_repeat and previous is not None and self._guard.policy.listener_rule != "0.5"
-        run = ListenerRun(previous, drops_repeats=is_unasked)
+        run = ListenerRun(previous, holds_repeats=is_unasked)
         self._last_run = {history: run}
         messages = history.message_count
+        growth = self._growth()
         with run.recording():
             for listener in listeners:
                 listener(self._session)
-        if run.has_repeats and (is_unasked or self.are_paired):
+        # Listeners that take new values out of the session publish new events, even if those equal earlier ones.
+        has_new_events = self._growth() < growth
+        run.release(with_repeats=has_new_events)
+        if run.has_repeats and not has_new_events:
             _site_of(listeners[0]).log_once(logging.WARNING, _REPEAT_DROPPED if is_unasked else _REPEAT_SENT)
-        if is_unasked and (run.has_further_messages or not history.are_changes_committed):
+        may_have_doubled = run.has_further_messages and not has_new_events
+        if is_unasked and (may_have_doubled or not history.are_changes_committed):
             _site_of(listeners[0]).log_once(logging.WARNING, _REPEATED_WORK)
         return history.message_count > messages
+
+    def _growth(self) -> int:
+        return 0 if self._inputs is None else self._inputs.growth()
 
     def prepare_real_commit(self) -> None:
         """After the last `run`, keep the real commit from calling the listeners again.

@@ -56,7 +56,7 @@ class Django:
     def transaction(self, start: str = "delivery") -> Iterator[BaseDatabaseWrapper]:
         """Open a transaction, or a savepoint in the caller's."""
         connection = connections[alias()]
-        adapter_of(connection).prepare(connection, Policy.of(tally().settings))
+        adapter_of(connection).prepare(Policy.of(tally().settings))
         with atomic():
             yield connection
 

@@ -219,7 +219,7 @@ class Sessions:
                 elif session.in_transaction():
                     # The caller has only read. close() would detach its objects, and so lose its later changes.
                     session.commit()
-                adapter_of(session).prepare(session, Policy.of(self._tally.settings))
+                adapter_of(session).prepare(Policy.of(self._tally.settings))
                 stack.enter_context(_new_transaction(session))
             stack.callback(self._of_task.reset, self._of_task.set(session))
             yield session

@@ -69,7 +69,7 @@ class DjangoAdapter(Adapter):
         """Return a nested block."""
         return transaction.atomic(using=connection.alias)
 
-    def prepare(self, connection: BaseDatabaseWrapper, policy: Policy) -> None:
+    def prepare(self, policy: Policy) -> None:
         """See `Adapter`."""
         if policy.is_process_wide and not policy.only_watches:
             route({self._driver: Need.BENEATH_ORM})

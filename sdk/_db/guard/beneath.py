@@ -26,7 +26,7 @@ def watch_beneath(guard: Guard, adapter: Guardable | None, connection: object) -
         return lambda: None
     if guard.policy.is_process_wide:
         # `prepare` has done this, unless the ORM knows the driver under another name.
-        route({adapter.package: Need.BENEATH_ORM}, connection)
+        route({adapter.package: Need.BENEATH_ORM})
     return _Beneath(guard, adapter, connection).stop
 
 

@@ -41,12 +41,12 @@ class _PyMethodDef(ctypes.Structure):
     _fields_ = (("ml_name", c_char_p), ("ml_meth", c_void_p), ("ml_flags", c_int), ("ml_doc", c_char_p))
 
 
-def replace(replacements: Mapping[tuple[type, str], Any], connection: object = None) -> None:
+def replace(replacements: Mapping[tuple[type, str], Any]) -> None:
     """Replace attributes, by class and name, for the whole process. Methods that are bound already follow."""
     originals = {key: inspect.getattr_static(*key) for key in replacements}
     for (kind, name), value in replacements.items():
         _assign(kind, name, value)
-    for method in stored_methods.candidates(originals, connection):
+    for method in stored_methods.candidates(originals):
         for (kind, name), original in originals.items():
             if _is_bound_form(method, kind, original):
                 _rebind(method, replacements[kind, name])

@@ -20,7 +20,7 @@ from tallymq._db.guard.policy import Policy
 from tallymq._db.guard.state import State, Status
 from tallymq._db.guard.statements import Statements
 from tallymq._db.guard.transaction import Transaction
-from tallymq._db.guard.undone import explain_forbidden_commit, explain_open_transaction
+from tallymq._db.guard.undone import explain_open_transaction
 from tallymq._db.guard.unseen import QueueLength, Witness
 
 _guards: dict[int, Guard] = {}
@@ -59,7 +59,7 @@ class Guard:
     def __init__(
         self, adapter: Guardable, connection: object, queue: list[Any], policy: Policy, *, has_queried: bool = True
     ) -> None:
-        adapter.prepare(connection, policy)
+        adapter.prepare(policy)
         self.run: Run = flows.run_async if adapter.is_async else flows.run
         self.policy = policy
         self.only_watches = policy.only_watches
@@ -110,8 +110,7 @@ class Guard:
 
     def start(self) -> Flow[None]:
         """Before the application's code, have the database watch for what the hooks cannot see."""
-        if self.sight is Sight.NOTHING and self.link.dialect == "sqlite":
-            # Unlike PostgreSQL, SQLite cannot be made to refuse the commit.
+        if self.sight is Sight.NOTHING:
             self.transaction.require_single("A commit that no hook can see")
         if self._witness is not None:
             yield from self._witness.set()
@@ -177,8 +176,8 @@ class Guard:
 
     def explain(self, error: BaseException) -> None:
         """Add a note to an error of the application that a real commit would have avoided."""
-        if self.sight is Sight.NOTHING:
-            explain_forbidden_commit(error)
+        if self._witness is not None and self.sight is Sight.NOTHING and isinstance(error, Exception):
+            self._witness.explain(error)
         if self.history.has_committed:
             explain_open_transaction(error)
 

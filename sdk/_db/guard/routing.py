@@ -101,10 +101,10 @@ _complete: set[tuple[str, Need]] = set()
 _routing = threading.Lock()
 
 
-def route(needs: dict[str, Need], connection: object = None) -> None:
+def route(needs: dict[str, Need]) -> None:
     """Route the methods of these packages that are not routed yet, with one search for the stored ones.
 
-    The search takes long on a large heap, so call this before the transaction of `connection` begins.
+    The search takes long on a large heap, so call this before a transaction begins.
     """
     if _complete.issuperset(needs.items()):
         return
@@ -116,7 +116,7 @@ def route(needs: dict[str, Need], connection: object = None) -> None:
             if attribute or is_immutable(kind) or _is_plain(getattr(kind, name))
         }
         if replacements:
-            cpython.replace(replacements, unwrapped(connection))
+            cpython.replace(replacements)
             _routed.update(replacements)
         if len(replacements) == len(missing):
             _complete.update(needs.items())

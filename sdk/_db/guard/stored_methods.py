@@ -18,13 +18,18 @@ from typing import Any
 
 TARGETS_MAX = 200
 """`gc.get_referrers` compares each reference with each target. Beyond this many, all objects are listed instead."""
+_FROZEN_BY_PYTHON_MAX = 1_000
+"""Python 3.12 counts a few hundred immortal objects as frozen. `gc.freeze()` takes thousands in any program."""
 
 
-def candidates(originals: Mapping[tuple[type, str], Any], connection: object) -> list[Any]:
+def candidates(originals: Mapping[tuple[type, str], Any]) -> list[Any]:
     """Return bound methods, among them all those of `originals`, whose keys are a class and a method's name.
 
     A method in Python refers to its function. A method in C refers only to its object, so the objects are found first.
     """
+    if gc.get_freeze_count() > _FROZEN_BY_PYTHON_MAX:
+        # `gc.freeze()` hides a connection, but not the methods that were bound later. The list omits what is frozen.
+        return _all_methods()
     kinds = {kind for (kind, _name), each in originals.items() if type(each) is MethodDescriptorType}
     targets = [each for each in originals.values() if type(each) is not MethodDescriptorType and callable(each)]
     if of_psycopg2 := {each for each in kinds if each.__module__ == "psycopg2.extensions"}:
@@ -35,9 +40,7 @@ def candidates(originals: Mapping[tuple[type, str], Any], connection: object) ->
         targets += _encoders_in_use(set(extensions.encodings.values()))
     targets += _with_subclasses(kinds - of_psycopg2)
     in_c = tuple(kinds)
-    # `gc.freeze()` hides objects from the search, but the connection at hand is known.
-    known = {id(connection): connection} if issubclass(type(connection), in_c) else {}
-    targets += known.values()
+    known: dict[int, object] = {}
     methods: list[Any] = []
     while targets:
         if len(targets) > TARGETS_MAX:

@@ -126,10 +126,11 @@ def ended_out_of_sight() -> EndedOutOfSight:
     return error
 
 
-def explain_forbidden_commit(error: BaseException) -> None:
-    """Add a note to PostgreSQL's error for a commit that `guard="connection"` has forbidden."""
-    if _FORBIDDEN_COMMIT in str(error):
+def explain_forbidden_commit(error: BaseException) -> bool:
+    """Return whether this is PostgreSQL's error for a commit that a `Witness` has forbidden. If so, add a note."""
+    if is_forbidden := _FORBIDDEN_COMMIT in str(error):
         error.add_note(_OUT_OF_SIGHT)
+    return is_forbidden
 
 
 def has_undone(dialect: str, error: BaseException, is_open: Callable[[], bool], connection: Any) -> bool:

@@ -5,16 +5,21 @@ Both classes write something through the program's transaction, which then share
 
 from __future__ import annotations
 
+import logging
 import secrets
+from contextlib import suppress
 from typing import Any
 
+from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.guard.hooks import Sight
 from tallymq._db.guard.link import Link
-from tallymq._db.guard.undone import ended_out_of_sight, forbid_commit
+from tallymq._db.guard.undone import EndedOutOfSight, ended_out_of_sight, explain_forbidden_commit, forbid_commit
 from tallymq._db.steps import Statement, now_ms, text
 from tallymq.databases import schema
+
+log = logging.getLogger("tallymq")
 
 _CURSOR = "tallymq_guard"
 
@@ -27,9 +32,11 @@ class Witness:
         # On MySQL a savepoint replaces an outer one of the same name.
         self._savepoint = f"tallymq_witness_{id(self)}"
         self._forbids_commit = sight is Sight.NOTHING
+        self._is_set = False
 
     def set(self) -> Flow[None]:
         """Set it, before the program's code. Where no commit can be delayed, PostgreSQL refuses it from now on."""
+        self._is_set = True
         if self._link.dialect != "postgresql":
             yield from self._execute(f"SAVEPOINT {self._savepoint}")
             return
@@ -47,6 +54,17 @@ class Witness:
             raise ended_out_of_sight()
         if self._forbids_commit:
             yield from self._execute(f"CLOSE {_CURSOR}")
+
+    def explain(self, error: Exception) -> None:
+        """After the program has raised on a blocking connection, log if the owner's rollback comes too late."""
+        if not self._is_set or explain_forbidden_commit(error):
+            return
+        # The caller must see the program's own error, which may have left the connection unusable.
+        with suppress(Exception):
+            try:
+                flows.run(self.require())
+            except EndedOutOfSight as ended:
+                log.error("A transaction has failed with %s, and may not be undone: %s", type(error).__name__, ended)
 
     def _release_savepoint(self) -> Flow[None]:
         if self._link.adapter.has_open_savepoint(self._link.connection):

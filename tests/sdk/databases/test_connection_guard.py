@@ -66,19 +66,26 @@ def test_a_commit_fails_the_block_and_postgresql_refuses_it(tally, place, bank, 
     assert bank.balance() == 1_000 if bank.dialect == "postgresql" else not raised.value.definite
 
 
+def test_an_exception_after_a_real_commit_is_logged_and_any_other_is_not(tally, db, caplog):
+    for steps, errors in (((), 0), ((db.rollback, db.commit), 1)):
+        with pytest.raises(ZeroDivisionError):
+            transfer(tally, db, lambda _tx, steps=steps: ([each() for each in steps], divmod(1, 0)))
+        assert caplog.text.count("may not be undone") == errors
+
+
 def test_a_handler_that_commits_without_its_inbox_row_is_not_retried(tally, place, bank):
-    @tally.consumer("transfers", retry=Retry(5, "1ms"))
+    @tally.consumer("transfers", retry=Retry(5, "1ms"), group_commit=2, concurrency=1, start_at="earliest")
     def debit(_message, db):
         db.rollback()
         db.cursor().execute(SUBTRACT)
         db.commit()
 
+    for number in range(2):
+        tally.publish("transfers", number)
     tally.start()
-    tally.publish("transfers", 1)
     place.wait_until_idle(DEADLINE_S)
-    (letter,) = place.dead_letters("transfers", "bank")
-    assert "has committed or rolled back" in letter.reason
-    assert bank.balance() == 900
+    assert ["committed or rolled back" in each.reason for each in place.dead_letters("transfers", "bank")] == [True] * 2
+    assert bank.balance() == 800
 
 
 def test_a_handler_that_rolls_back_and_raises_is_retried(tally, place, bank):

@@ -12,7 +12,7 @@ from tallymq._db.guard import cpython, stored_methods
 from tests.compatibility.releases import run_python
 
 PRELUDE = """
-import functools, sqlite3, sys, threading, warnings, sqlalchemy.orm
+import functools, gc, sqlite3, sys, threading, warnings, sqlalchemy.orm
 from tallymq import ConfigurationError, Tally
 
 before = dict(vars(sqlite3.Connection))
@@ -125,6 +125,21 @@ def test_the_heap_is_only_read_and_before_the_first_transaction_begins(tmp_path,
     assert len(lines) <= 2
 
 
+FROZEN = """
+db = sqlite3.connect(sys.argv[1])
+gc.freeze()
+stored = db.commit
+with client() as tally, tally.transaction(db):
+    stored()
+    print(db.in_transaction)
+"""
+
+
+@pytest.mark.long
+def test_a_method_that_is_bound_to_a_frozen_connection_is_guarded(tmp_path):
+    assert run(FROZEN, tmp_path) == ["True"]
+
+
 WITHOUT_GIL = """
 import logging
 logging.basicConfig(stream=sys.stdout)
@@ -178,7 +193,7 @@ def test_the_stored_methods_of_any_psycopg2_connection_are_found(postgres, encod
     with contextlib.closing(psycopg2.connect(postgres.url, client_encoding=encoding)) as db:
         stored = [db.cursor().fetchall for _ in range(cursors)]
         kind = psycopg2.extensions.cursor
-        found = stored_methods.candidates({(kind, "fetchall"): kind.fetchall}, connection=None)
+        found = stored_methods.candidates({(kind, "fetchall"): kind.fetchall})
     assert {*map(id, stored)} <= {*map(id, found)}
 
 

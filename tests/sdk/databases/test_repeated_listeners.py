@@ -79,8 +79,29 @@ def test_a_repeated_run_sends_what_was_added_since(run):
     assert run(lambda db: (debit(db), db.info["events"].extend([50, 7])), kept_events) == [50, 50, 50, 7]
 
 
-def test_the_rule_of_0_5_sends_an_equal_event_that_follows_the_commit(run):
-    assert run(lambda db: (debit(db), db.info.update(events=[50])), drained_events, listener_rule="0.5") == [50] * 3
+def test_an_equal_event_that_follows_the_commit_is_sent_in_its_place(run, caplog):
+    assert run(lambda db: (debit(db), db.info.update(events=[50, 7])), drained_events) == [50, 50, 50, 7]
+    assert "listener_rule" not in caplog.text
+
+
+def test_a_message_of_a_failed_commit_has_no_repeat(run):
+    def events(db):
+        yield from kept_events(db)
+        divmod(1, db.info.pop("divisor", 1))
+
+    def program(db):
+        db.execute(DEBIT)
+        db.commit()
+        db.info.update(events=[100], divisor=0)
+        with pytest.raises(ZeroDivisionError):
+            db.commit()
+        db.rollback()
+
+    assert run(program, events) == [100]
+
+
+def test_the_rule_of_0_5_sends_all_that_the_repeated_run_publishes(run):
+    assert run(debit, kept_events, listener_rule="0.5") == [50] * 4
 
 
 def test_equal_messages_of_two_commits_are_all_sent(run, caplog):
@@ -94,8 +115,7 @@ def test_a_repeat_that_differs_gets_a_warning(run, caplog):
     assert "have written or published" in caplog.text
 
 
-def test_events_that_outlast_a_commit_and_more_work_get_a_warning(run, sessions, caplog):
-    event.listen(sessions, "after_commit", drained_events)
+def test_events_that_outlast_a_commit_and_more_work_get_a_warning(run, caplog):
     run(lambda db: (debit(db), db.execute(FEE)), kept_events)
     assert "clear the published events in before_commit" in caplog.text
 
