@@ -1,7 +1,6 @@
 """`make` creates .venv with a Python that can run a node, or says which it needs."""
 
 import os
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -29,8 +28,9 @@ def add_python(path: Path, disguise: str) -> None:
 
 
 def errors_of_make(folder: Path, *arguments: str) -> str:
-    (folder / "bash").symlink_to(shutil.which("bash"))
-    command = [shutil.which("make"), "--file", ROOT / "Makefile", "--old-file=build/sources.txt", *arguments]
+    for program in subprocess.check_output(["which", "bash", "make"], text=True).splitlines():
+        (folder / Path(program).name).symlink_to(program)
+    command = ["make", "--file", ROOT / "Makefile", "--old-file=build/sources.txt", *arguments]
     # The flags of a make that runs the tests may name a Python.
     environment = os.environ | {"PATH": str(folder), "PYTHON": "", "MAKEFLAGS": ""}
     ran = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=60, check=False)

@@ -9,7 +9,7 @@ from tests.support.mixed_topics import files_with, publish_together
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.soak, pytest.mark.needs_release]
+pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 SECRET = b"<secret>"
 
