@@ -19,8 +19,8 @@ from tallymq._base.backoff import backoff_s
 from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
-from tallymq._db.guard import Guard, Policy
-from tallymq._db.guard.undone import EndedOutOfSight, Undone, forbid_commit
+from tallymq._db.guard import Guard, Policy, Sight
+from tallymq._db.guard.undone import EndedOutOfSight, Undone, ended_out_of_sight, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
@@ -245,6 +245,8 @@ class Inbox:
                     yield from guard.finish()
         except Exception as error:
             guard.explain(error)
+            if guard.sight is Sight.NOTHING and guard.state.has_ended and not isinstance(error, Reject):
+                raise ended_out_of_sight() from error
             if isinstance(error, Undone) or guard.attempt.cannot_share:
                 self._adapt_to(guard)
             raise

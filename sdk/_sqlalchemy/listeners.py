@@ -26,7 +26,7 @@ _OUT_OF_STEP = (
 )
 _NOT_REPEATED = (
     "%s:%d: nothing new was found since the session's own commit(), so its before_commit listeners do not run again at "
-    "the end of the transaction. If they have more to do, end with another commit()"
+    "the end of the transaction. Do not leave work for them after the last commit()"
 )
 _REPEATED_WORK = (
     "%s:%d: before_commit listeners have run again after the session's own commit(), at the end of the block or "
@@ -104,6 +104,9 @@ class CommitListeners:
     def _skips_repeat(self, listeners: list[Any]) -> bool:
         if self._guard.policy.listener_rule == "0.4":
             return self.have_run and not self._guard.history.has_uncommitted_work
+        if self._guard.policy.listener_rule == "0.5" and not self._guard.policy.is_process_wide:
+            # This guard cannot see the events that wait outside the session.
+            return False
         if self._inputs is None or self._inputs.growth():
             return False
         _site_of(listeners[0]).log_once(logging.WARNING, _NOT_REPEATED)

@@ -20,7 +20,7 @@ from tallymq._db.guard.policy import Policy
 from tallymq._db.guard.state import State, Status
 from tallymq._db.guard.statements import Statements
 from tallymq._db.guard.transaction import Transaction
-from tallymq._db.guard.undone import explain_open_transaction
+from tallymq._db.guard.undone import explain_early_end, explain_open_transaction
 from tallymq._db.guard.unseen import QueueLength, Witness
 
 _guards: dict[int, Guard] = {}
@@ -170,14 +170,16 @@ class Guard:
         self.attempt.report()
         self.messages.report()
         yield from self.transaction.settle()
-        # A real rollback that the hooks have seen has removed the witness too.
-        if self._witness is not None and not self.attempt.lacked_checkpoint:
+        # A real rollback that the hooks have seen has removed the witness too. Owners have their own test for what a
+        # stored procedure has done.
+        if self._witness is not None and not (self.attempt.lacked_checkpoint or self.state.has_called_procedure):
             yield from self._witness.require()
 
     def explain(self, error: BaseException) -> None:
-        """Add a note to an error of the application that a real commit would have avoided."""
-        if self._witness is not None and self.sight is Sight.NOTHING and isinstance(error, Exception):
-            self._witness.explain(error)
+        """Add a note to an error of the application that has to do with its own commits and rollbacks."""
+        if self._witness is not None and self.sight is Sight.NOTHING and self._witness.is_gone():
+            self.state.has_ended = True
+            explain_early_end(error)
         if self.history.has_committed:
             explain_open_transaction(error)
 

@@ -11,6 +11,7 @@ SQLAlchemy and Django the client sees each error instead, which costs no stateme
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable
 from contextlib import closing
@@ -19,6 +20,8 @@ from typing import Any
 from tallymq._db.errors import codes, sqlite_code
 from tallymq._db.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
+
+log = logging.getLogger("tallymq")
 
 _SAVEPOINT = "tallymq_whole"
 MARK = Statement(f"SAVEPOINT {_SAVEPOINT}")
@@ -126,11 +129,11 @@ def ended_out_of_sight() -> EndedOutOfSight:
     return error
 
 
-def explain_forbidden_commit(error: BaseException) -> bool:
-    """Return whether this is PostgreSQL's error for a commit that a `Witness` has forbidden. If so, add a note."""
-    if is_forbidden := _FORBIDDEN_COMMIT in str(error):
-        error.add_note(_OUT_OF_SIGHT)
-    return is_forbidden
+def explain_early_end(error: BaseException) -> None:
+    """Add a note to an error that the program has raised after such an end, and log unless nothing has committed."""
+    error.add_note(_OUT_OF_SIGHT)
+    if _FORBIDDEN_COMMIT not in str(error):
+        log.error("A transaction failed with %s, and may not be undone: %s", type(error).__name__, ended_out_of_sight())
 
 
 def has_undone(dialect: str, error: BaseException, is_open: Callable[[], bool], connection: Any) -> bool:

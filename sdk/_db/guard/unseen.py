@@ -5,9 +5,7 @@ Both classes write something through the program's transaction, which then share
 
 from __future__ import annotations
 
-import logging
 import secrets
-from contextlib import suppress
 from typing import Any
 
 from tallymq._base import flows
@@ -15,11 +13,9 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.guard.hooks import Sight
 from tallymq._db.guard.link import Link
-from tallymq._db.guard.undone import EndedOutOfSight, ended_out_of_sight, explain_forbidden_commit, forbid_commit
+from tallymq._db.guard.undone import EndedOutOfSight, ended_out_of_sight, forbid_commit
 from tallymq._db.steps import Statement, now_ms, text
 from tallymq.databases import schema
-
-log = logging.getLogger("tallymq")
 
 _CURSOR = "tallymq_guard"
 
@@ -55,16 +51,14 @@ class Witness:
         if self._forbids_commit:
             yield from self._execute(f"CLOSE {_CURSOR}")
 
-    def explain(self, error: Exception) -> None:
-        """After the program has raised on a blocking connection, log if the owner's rollback comes too late."""
-        if not self._is_set or explain_forbidden_commit(error):
-            return
-        # The caller must see the program's own error, which may have left the connection unusable.
-        with suppress(Exception):
-            try:
+    def is_gone(self) -> bool:
+        """After the program has raised on a blocking connection, return whether the transaction is known to be over."""
+        try:
+            if self._is_set:
                 flows.run(self.require())
-            except EndedOutOfSight as ended:
-                log.error("A transaction has failed with %s, and may not be undone: %s", type(error).__name__, ended)
+        except Exception as error:  # noqa: BLE001 - the program's error may have left the connection unusable
+            return isinstance(error, EndedOutOfSight)
+        return False
 
     def _release_savepoint(self) -> Flow[None]:
         if self._link.adapter.has_open_savepoint(self._link.connection):

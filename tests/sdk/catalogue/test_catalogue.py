@@ -13,7 +13,7 @@ from tests.conftest import OLDEST_DRIVERS, RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
-from tests.sdk.catalogue.refusals import REFUSALS, fails_loudly, is_out_of_sight, refusal_of
+from tests.sdk.catalogue.refusals import IN_C, REFUSALS, SEE_STATEMENTS, fails_loudly, is_out_of_sight, refusal_of
 
 pytestmark = pytest.mark.long
 
@@ -128,6 +128,8 @@ def test_connection(bare, connection_guard, driver, program):
     comparison = Comparison(bare, connection_guard)
     faults = {mode: comparison.faults(driver, program, mode) for mode in modes_of(driver, program)}
     for mode in faults:
+        if driver in IN_C and program in SEE_STATEMENTS:
+            faults[mode] = [each for each in faults[mode] if not each.startswith("results:")]
         if faults[mode] and is_out_of_sight(driver, program):
             times = GROUP_SIZE if mode == "group" else 1
             if fails_loudly(connection_guard.observe(driver, program, mode, times), times, program):

@@ -88,12 +88,16 @@ def test_a_handler_that_commits_without_its_inbox_row_is_not_retried(tally, plac
     assert bank.balance() == 800
 
 
-def test_a_handler_that_rolls_back_and_raises_is_retried(tally, place, bank):
+@pytest.mark.parametrize("commits", [False, True])
+def test_a_handler_that_raises_is_retried_only_if_its_transaction_is_intact(tally, place, bank, commits):
     @tally.consumer("transfers", retry=Retry(2, "1ms"))
     def debit(message, db):
-        db.cursor().execute(SUBTRACT)
-        if message.attempt == 1:
+        if commits:
             db.rollback()
+        db.cursor().execute(SUBTRACT)
+        if commits:
+            db.commit()
+        if message.attempt == 1:
             raise sqlite3.DataError
 
     tally.start()
@@ -101,7 +105,7 @@ def test_a_handler_that_rolls_back_and_raises_is_retried(tally, place, bank):
     place.wait_until_idle(DEADLINE_S)
     place.advance(1)
     place.wait_until_idle(DEADLINE_S)
-    assert bank.balance() == 900
+    assert (bank.balance(), len(place.dead_letters("transfers", "bank"))) == (900, commits)
 
 
 def test_a_session_may_leave_its_savepoint_to_the_commit(tally, bank):

@@ -104,6 +104,17 @@ def test_the_rule_of_0_5_sends_all_that_the_repeated_run_publishes(run):
     assert run(debit, kept_events, listener_rule="0.5") == [50] * 4
 
 
+@pytest.mark.parametrize("guard", [True, "connection"])
+def test_the_rule_of_0_5_finds_an_event_outside_the_session(run, guard):
+    class Events(list):
+        def __call__(self, _db):
+            while self:
+                yield self.pop()
+
+    events = Events([1])
+    assert run(lambda db: (db.commit(), events.append(2)), events, guard=guard, listener_rule="0.5") == [1, 2]
+
+
 def test_equal_messages_of_two_commits_are_all_sent(run, caplog):
     assert run(lambda db: (debit(db), debit(db)), drained_events) == [50] * 4
     assert "same message" not in caplog.text
