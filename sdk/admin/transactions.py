@@ -206,7 +206,9 @@ class TransactionOperations(Caller):
         )
         pages = await self._pages(request, pb.ListTransactionsReply, "transactions", limit, timeout_s)
         found = tuple(read(Transaction, each) for page in pages for each in page.transactions)
-        return read(TransactionList, pages[-1], transactions=found)
+        # A shard that an earlier page has skipped is left out even if it has a leader again.
+        missing = tuple(sorted({number for page in pages for number in page.missing_shards}))
+        return read(TransactionList, pages[-1], transactions=found, missing_shards=missing)
 
     @operation
     async def describe_transaction(self, transaction_id: str, *, timeout_s: float | None = None) -> TransactionStatus:

@@ -52,8 +52,11 @@ def test_it_continues_only_after_an_error_about_one_transaction(tallymq, server,
     assert '"definite": true' not in ended.err
 
 
-def test_a_shard_without_a_leader_leaves_the_work_partly_done(tallymq, server):
-    list_three(server, missing_shards=[1])
+@pytest.mark.parametrize("page", [0, 1])
+def test_a_shard_without_a_leader_leaves_the_work_partly_done(tallymq, server, page):
+    pages = [admin.ListTransactionsReply(transactions=[replies.transaction()], next=each) for each in (b"more", b"")]
+    pages[page].missing_shards.append(1)
+    server.will("ListTransactions", *pages)
     server.will("DecideTransaction", DECIDED)
     assert tallymq(*ROLLBACK, "--group", "bank", "--yes").code == Exit.PARTLY_DONE
 
