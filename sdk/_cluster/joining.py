@@ -40,16 +40,24 @@ def admitting(cluster_view: Survey) -> str:
 
 def join_command(cluster_view: Survey) -> str:
     """Return the command for the new machine, which reads the token from its input. Raises as `admitting` does."""
+    # On the command line, every user of that machine could read the token.
+    return f"tallymqd --join {admitting(cluster_view)} --token - --listen {PLACE}:7070 --listen-peers {PLACE}:7071"
+
+
+def peer_options(cluster_view: Survey) -> str:
+    """Return the options that give a joining node its peers' fronts and data directory; "" if there are none.
+
+    They are not part of `join_command`, which scripts run: they would override a script's TALLYMQ_DATA or working
+    directory, and open ports that the script has not asked for.
+    """
     peer = inherited_settings(cluster_view)
-    ports = {"listen": 7070, "listen_peers": 7071}
-    ports |= {key: port for key, port in public_fronts(peer).items() if port not in ports.values()}
-    options = [f"--{key.replace('_', '-')} {PLACE}:{port}" for key, port in ports.items()]
+    fronts = {key: port for key, port in public_fronts(peer).items() if port not in (7070, 7071)}
+    options = [f"--{key.replace('_', '-')} {PLACE}:{port}" for key, port in fronts.items()]
     if hosts := peer.get("http_hosts"):
         options.append(f"--set http_hosts={shlex.quote(','.join(hosts))}")
     if peer.get("data") == DATA:
         options.append(f"--data {DATA}")
-    # On the command line, every user of that machine could read the token.
-    return f"tallymqd --join {admitting(cluster_view)} --token - {' '.join(options)}"
+    return " ".join(options)
 
 
 def inherited_settings(cluster_view: Survey) -> dict[str, Any]:

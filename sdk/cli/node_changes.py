@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 
 import click
 
-from tallymq._cluster.joining import PLACE
+from tallymq._cluster.joining import PLACE, peer_options
 from tallymq.admin import Admin, NodeChange
 from tallymq.cli.certs import read_ca_key
 from tallymq.cli.command import Run, confirm, dry_run_option, parameters, pass_run, yes_option
@@ -182,7 +182,8 @@ def _admit(
         print_plan(run.printer, item_of(planned), planned.steps)
         return
     say_plan(run, planned.steps)
-    if newcomer.host is None and any(setup.public_listeners for setup in run.reader.survey().setups.values()):
+    options = peer_options(run.reader.survey()) if folder is None else ""
+    if options:
         run.printer.say("With --host, the new machine would get a settings file like its peers', for the systemd unit.")
     if newcomer.ca_key:
         run.printer.say(f"{newcomer.name} gets the CA's key.")
@@ -190,6 +191,8 @@ def _admit(
     if folder is None:
         begun = change(run.writer, False)
         _print_command(run, begun)
+        if options:
+            run.printer.say(f"To set the node up like its peers, add to the command: {options}")
     else:
         out = (newcomer.out or Path(newcomer.name)).expanduser()
         # Written first, so that a folder that cannot be written leaves no operation behind.

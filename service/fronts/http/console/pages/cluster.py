@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
-from tallymq._cluster.joining import join_command
+from tallymq._cluster.joining import join_command, peer_options
 from tallymq._cluster.progress import UNENDED, line_of, picture_of
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.exceptions import TallyError
@@ -98,7 +98,8 @@ def _plan(reply: pb.AddNodeReply | pb.ReplaceNodeReply | pb.RemoveNodeReply | pb
 async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.ReplaceNodeReply, str]:
     """Add a node, or replace the one in `old`. Return the reply, and the command with which the new one joins."""
     try:
-        command = join_command(await survey(visit))
+        nodes = await survey(visit)
+        command = f"{join_command(nodes)} {peer_options(nodes)}".rstrip()
     except TallyError as failure:
         raise Refused(Error.NO_AUTHORITY, message=failure.message) from None
     name, zone = visit.text("name"), visit.text("zone")
