@@ -59,7 +59,7 @@ def refusal_of(driver, program, mode):
 IN_C = ("sqlite3", "psycopg2")
 OUT_OF_SIGHT = ("rollback_of_the_drivers_connection",)
 """The programs that `guard="connection"` may fail on other drivers too."""
-SEE_STATEMENTS = ("trace_callback_set_by_the_program", "set_local")
+SEE_STATEMENTS = ("trace_callback_set_by_the_program",)
 """The programs that return the SQL which has run. On a driver in C, that includes the statements of a publish."""
 LOUD = ("committed or rolled back inside", "COMMIT is left to TallyMQ", "a cursor must come from", ENDS_EARLY, UNDONE)
 LOUD_IN_DRIVER = {
