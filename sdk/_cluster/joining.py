@@ -40,24 +40,22 @@ def admitting(cluster_view: Survey) -> str:
 
 def join_command(cluster_view: Survey) -> str:
     """Return the command for the new machine, which reads the token from its input. Raises as `admitting` does."""
-    # On the command line, every user of that machine could read the token.
-    return f"tallymqd --join {admitting(cluster_view)} --token - --listen {PLACE}:7070 --listen-peers {PLACE}:7071"
-
-
-def peer_options(cluster_view: Survey) -> str:
-    """Return the options that give a joining node its peers' fronts and data directory; "" if there are none.
-
-    They are not part of `join_command`, which scripts run: they would override a script's TALLYMQ_DATA or working
-    directory, and open ports that the script has not asked for.
-    """
     peer = inherited_settings(cluster_view)
-    fronts = {key: port for key, port in public_fronts(peer).items() if port not in (7070, 7071)}
-    options = [f"--{key.replace('_', '-')} {PLACE}:{port}" for key, port in fronts.items()]
+    ports = {"listen": 7070, "listen_peers": 7071}
+    ports |= {key: port for key, port in public_fronts(peer).items() if port not in ports.values()}
+    options = [f"--{key.replace('_', '-')} {PLACE}:{port}" for key, port in ports.items()]
     if hosts := peer.get("http_hosts"):
         options.append(f"--set http_hosts={shlex.quote(','.join(hosts))}")
-    if peer.get("data") == DATA:
-        options.append(f"--data {DATA}")
-    return " ".join(options)
+    # On the command line, every user of that machine could read the token.
+    return f"tallymqd --join {admitting(cluster_view)} --token - {' '.join(options)}"
+
+
+def data_option(cluster_view: Survey) -> str:
+    """Return what to append to the command that a person reads, if the peers use the systemd unit's data directory.
+
+    Scripts run `join_command` as it is, and the option would override their TALLYMQ_DATA or working directory.
+    """
+    return f" --data {DATA}" if inherited_settings(cluster_view).get("data") == DATA else ""
 
 
 def inherited_settings(cluster_view: Survey) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from pathlib import Path, PurePosixPath
 
 import click
 
-from tallymq._cluster.joining import PLACE, peer_options
+from tallymq._cluster.joining import PLACE, data_option
 from tallymq.admin import Admin, NodeChange
 from tallymq.cli.certs import read_ca_key
 from tallymq.cli.command import Run, confirm, dry_run_option, parameters, pass_run, yes_option
@@ -182,17 +182,15 @@ def _admit(
         print_plan(run.printer, item_of(planned), planned.steps)
         return
     say_plan(run, planned.steps)
-    options = peer_options(run.reader.survey()) if folder is None else ""
-    if options:
+    if newcomer.host is None and any(setup.public_listeners for setup in run.reader.survey().setups.values()):
         run.printer.say("With --host, the new machine would get a settings file like its peers', for the systemd unit.")
     if newcomer.ca_key:
         run.printer.say(f"{newcomer.name} gets the CA's key.")
     confirm(question, yes=yes)
     if folder is None:
+        data = data_option(run.reader.survey())
         begun = change(run.writer, False)
-        _print_command(run, begun)
-        if options:
-            run.printer.say(f"To set the node up like its peers, add to the command: {options}")
+        _print_command(run, begun, data)
     else:
         out = (newcomer.out or Path(newcomer.name)).expanduser()
         # Written first, so that a folder that cannot be written leaves no operation behind.
@@ -217,7 +215,7 @@ def _complete_folder(run: Run, begun: NodeChange, folder: NodeFolder, out: Path)
         run.printer.say(line)
 
 
-def _print_command(run: Run, begun: NodeChange) -> None:
+def _print_command(run: Run, begun: NodeChange, data: str) -> None:
     # Before waiting: the token is stored nowhere else.
     if run.printer.for_programs:
         run.printer.one(item_of(begun), ())
@@ -226,7 +224,7 @@ def _print_command(run: Run, begun: NodeChange) -> None:
             f"Run this on the new machine, {PLACE} being where the other nodes reach it, and give it the token,"
         )
         run.printer.say("shown this once, as its first line:")
-        run.printer.heading(f"{begun.join_command}\n{begun.token}")
+        run.printer.heading(f"{begun.join_command}{data}\n{begun.token}")
 
 
 def _wait_for_end(run: Run, change: NodeChange, *, waits: bool) -> None:

@@ -74,13 +74,12 @@ def test_the_key_of_the_ca_goes_into_the_folder_on_request(tallymq, tmp_path, au
     assert f"CONFIG={out}/node.toml" in (out / "systemd.conf").read_text()
 
 
-def test_the_options_of_a_peer_are_advice_and_the_command_that_scripts_run_stays_as_released(tallymq):
-    released = "tallymqd --join mq1:8000 --token - --listen ADDRESS:7070 --listen-peers ADDRESS:7071"
-    assert tallymq(*ADD, "-o", "json").data["join_command"] == released
+def test_the_printed_command_has_the_fronts_and_the_data_directory_of_a_peer(tallymq):
     added = tallymq(*ADD)
-    assert added.out.splitlines() == [released, "the-token"]
-    options = "--listen-http ADDRESS:8002 --listen-mqtt ADDRESS:8883 --set http_hosts=mq --data /var/lib/tallymq"
-    assert f"add to the command: {options}\n" in added.err
+    assert added.out.splitlines()[0].endswith(
+        ":7071 --listen-http ADDRESS:8002 --listen-mqtt ADDRESS:8883 --set http_hosts=mq --data /var/lib/tallymq"
+    )
+    assert tallymq(*ADD, "-o", "json").data["join_command"].endswith("--set http_hosts=mq")
     assert "With --host" in added.err
 
 

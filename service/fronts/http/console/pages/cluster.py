@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import NamedTuple
 
-from tallymq._cluster.joining import join_command, peer_options
+from tallymq._cluster.joining import data_option, join_command
 from tallymq._cluster.progress import UNENDED, line_of, picture_of
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.exceptions import TallyError
@@ -99,7 +99,7 @@ async def _admit(visit: Visit, *, dry_run: bool) -> tuple[pb.AddNodeReply | pb.R
     """Add a node, or replace the one in `old`. Return the reply, and the command with which the new one joins."""
     try:
         nodes = await survey(visit)
-        command = f"{join_command(nodes)} {peer_options(nodes)}".rstrip()
+        command = join_command(nodes) + data_option(nodes)
     except TallyError as failure:
         raise Refused(Error.NO_AUTHORITY, message=failure.message) from None
     name, zone = visit.text("name"), visit.text("zone")
