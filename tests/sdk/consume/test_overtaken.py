@@ -51,6 +51,7 @@ def test_a_redrive_warns_of_overtaken_letters_or_leaves_them_out(tally, order, c
     assert verdicts(tally, topic) == {"handled": "yes", "waiting": "yes"}
     assert "overtaken" not in caplog.text
 
+    caplog.clear()
     count = admin.redrive_dead_letters(topic, topic)
     assert (count, count.overtaken) == (2, 2)
     assert [each in caplog.text for each in (handled, waiting, delayed)] == [True, True, False]
