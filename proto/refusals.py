@@ -211,7 +211,7 @@ class Error(StrEnum):
     TOKEN_UNKNOWN = _row(
         "TXN-030 TOKEN_UNKNOWN PERMISSION_DENIED",
         "The cluster did not issue this join token, or has revoked it.",
-        "Copy the whole command that `tallymq node add` printed, or add the node again.",
+        "Use the token or folder of the latest `tallymq node add` or `node replace`, or repeat that command.",
     )
     TOKEN_USED = _row(
         "TXN-031 TOKEN_USED PERMISSION_DENIED",
@@ -221,7 +221,7 @@ class Error(StrEnum):
     TOKEN_EXPIRED = _row(
         "TXN-032 TOKEN_EXPIRED PERMISSION_DENIED",
         "The join token has expired.",
-        "Run `tallymq node add` again for a new one.",
+        "Repeat `tallymq node add` or `node replace` for a new one.",
     )
     WRONG_QUEUE = _row(
         "TXN-033 WRONG_QUEUE INVALID_ARGUMENT",

@@ -86,6 +86,8 @@ def _serve(arguments: Sequence[str], supervisor: Supervisor | None) -> int:
             return node_program.check(settings, is_joining=True)
         preflight.check_before_joining(settings)
         first.join(_client_files(given))
+    elif token_file:
+        complain(f"{token_file} is ignored, since {settings.data} holds a node. To join anew, move that data away")
     if given.check:
         return node_program.check(settings, is_joining=given.join is not None and not settings.joins)
     return node_program.start(settings, supervisor)

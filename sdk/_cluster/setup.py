@@ -47,8 +47,8 @@ def _missing_names(cluster_view: Survey) -> Iterator[Notice]:
             own_host = status.client_address.rpartition(":")[0].strip("[]") if status else "HOST"
             options = " ".join(f"--san '{name}'" for name in (own_host, *setup.certificate_names, *lacks))
             action = (
-                f"In the CA's folder, run `tallymq certs {node} {options} --node-of {cluster_view.cluster} --out .`, "
-                "and replace the node's `server_certificate` and `server_key`, which it reloads."
+                f"In the CA's folder, run `tallymq certs {node} {options} --node-of {cluster_view.cluster} --force "
+                "--out .`, and replace the node's `server_certificate` and `server_key`, which it reloads."
             )
             yield "certificates", node, message, action
 

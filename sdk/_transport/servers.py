@@ -172,8 +172,8 @@ class _Search:
                 last.message = f"There is no leader: {waited}. The last error: {last.message}"
                 # The error's own hint is for clients that ask a single server once.
                 last.hint = (
-                    "A majority of the nodes must run and reach each other; see `tallymq cluster health`. "
-                    "If it is lost for good, run `tallymqd recover` on a survivor."
+                    "A majority of the nodes must run and reach each other, and the servers that were asked must "
+                    "still be members. `tallymq cluster health` tells which is wrong, and what to do."
                 )
             elif reason := self.unreachable.get(last.leader_address):
                 last.message = f"The leader cannot be reached at {last.leader_address} ({reason})."

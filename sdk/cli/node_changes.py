@@ -184,6 +184,8 @@ def _admit(
     say_plan(run, planned.steps)
     if newcomer.host is None and any(setup.public_listeners for setup in run.reader.survey().setups.values()):
         run.printer.say("With --host, the new machine would get a settings file like its peers', for the systemd unit.")
+    if folder is not None:
+        run.printer.say(f"{newcomer.name} will be at {folder.machine.address()}, which must lead to that node alone.")
     if newcomer.ca_key:
         run.printer.say(f"{newcomer.name} gets the CA's key.")
     confirm(question, yes=yes)

@@ -120,7 +120,8 @@ def plan_folder(cluster_view: Survey, node: str, host: str, config_dir: PurePosi
     others = [each for each in cluster_view.addresses.values() if each.node != node and each.peer_address]
     for other in others:
         if machine.conflicts_with(other.client_address):
-            hint = f"To use that machine again, run `tallymq node replace {other.node} {other.node}`."
+            command = f"tallymq node replace {other.node} {other.node}"
+            hint = f"To use that machine again, run `{command}`, and start the node with an empty data directory."
             raise _refusal(f"{host} is the machine of {other.node}.", hint)
     # The new node asks the members in this order, and a dead one costs it a timeout.
     others.sort(key=lambda each: (bool(cluster_view.node(each.node).silent), each.node))

@@ -193,6 +193,8 @@ def _decide(
     selection = select(run, group, older)
     if selection.transactions:
         decision.ask(selection.transactions, yes=yes)
+    else:
+        run.printer.say("No transaction matches. `tallymq transaction list --in-doubt` shows the groups that have any.")
     try:
         decision.carry_out(selection)
     finally:

@@ -7,6 +7,7 @@ token last, so the next start resumes an interrupted join, with the same key.
 from __future__ import annotations
 
 import os
+import socket
 from pathlib import Path
 
 from tallymq.proto.node_setup import TOKEN_FILE
@@ -15,6 +16,7 @@ from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles, write
 from tallymq.service.bootstrap.joining import check_client_files, redeem
+from tallymq.service.config.addresses import reached_at
 from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.config.text import trimmed
 
@@ -59,11 +61,23 @@ class FirstStart:
             raise SettingsError(f"{self._token_file} is for the new node {token.node}, but {settings.file} is not")
         return token
 
+    def _require_known_host(self) -> None:
+        """Raise JoinFailed for a mistyped --host. The node would dial its peers and seem well, but serve no client."""
+        host = reached_at(self._settings)[0].rpartition(":")[0].strip("[]")
+        try:
+            socket.getaddrinfo(host, None)
+        except OSError:
+            raise JoinFailed(
+                f"this node's name {host} does not resolve, so the token was not used. If the name is mistyped, cancel "
+                "the operation and repeat it with the right --host"
+            ) from None
+
     def join(self, client_files: ClientFiles) -> None:
         """Join the cluster. Raises SettingsError, JoinFailed."""
         settings, files = self._settings, self._files
         token = self.check()
         check_client_files(client_files)
+        self._require_known_host()
         others = tuple(member.client for member in settings.members if member.node != settings.node)
         try:
             with files.held():

@@ -60,6 +60,7 @@ def test_the_folder_has_the_settings_of_a_peer_and_no_key(tallymq, tmp_path, hos
     assert str(settings.server_key) == "/etc/tallymq/certificates/node-4-key.pem"
     (token,) = (tmp_path / "node-4/certificates").iterdir()
     assert (token.read_text(), stat.S_IMODE(token.stat().st_mode)) == ("the-token\n", 0o600)
+    assert f"node-4 will be at mq4:{port}" in added.err
     assert "the-token" not in added.out + added.err
     assert "`secrets_key` at /etc/tallymq/secrets" in added.err
     assert "needs `listen_metrics`, set it" in added.err, "the peer keeps it on another interface"

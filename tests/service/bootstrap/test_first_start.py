@@ -1,5 +1,7 @@
 """The systemd unit's command joins with the token beside the settings file, and starts any node that has joined."""
 
+import socket
+
 import pytest
 
 from tallymq.proto.node_setup import TOKEN_FILE
@@ -75,6 +77,26 @@ def test_a_mistake_spends_no_token(config, served, tmp_path):
     with pytest.raises(SettingsError, match="join-token: "):
         first_start(config).join(ClientFiles())
     assert served.asked == []
+
+
+def test_a_name_that_does_not_resolve_spends_no_token(config, served, monkeypatch):
+    def resolve_nothing(*_arguments):
+        raise socket.gaierror
+
+    start = first_start(config)
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_nothing)
+    with pytest.raises(JoinFailed, match="does not resolve"):
+        start.join(ClientFiles())
+    assert served.asked == []
+
+
+def test_a_token_beside_the_data_of_a_node_is_reported(config, tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(logs, "set_up", lambda _level: None)
+    first_start(config).join(ClientFiles())
+    for name in ("data/node.json", TOKEN_FILE):
+        (tmp_path / name).touch()
+    main(["--config", str(config), "--check"])
+    assert "join-token is ignored" in capsys.readouterr().err
 
 
 def test_the_unit_starts_a_node_that_joined_by_the_printed_command(tmp_path, served, made, ports):
