@@ -80,3 +80,8 @@ def test_three_nodes_decide_exactly_the_selected_transactions(bare, tmp_path):
         assert decide("rollback", "--group", "retired", "--older", "1h") == {}
         assert decide("rollback", "--group", "retired") == dict.fromkeys(prepared["retired"], "rolled_back")
         assert decide("commit", "--older", "1ms") == dict.fromkeys(prepared["shop"], "committed")
+
+
+def test_a_selection_without_a_match_says_so(tallymq, server):
+    server.will("ListTransactions", admin.ListTransactionsReply())
+    assert "No transaction matches" in tallymq(*ROLLBACK, "--group", "mistyped", "--yes").err
