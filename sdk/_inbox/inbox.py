@@ -19,7 +19,7 @@ from tallymq._base.backoff import backoff_s
 from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
-from tallymq._db.guard import Guard, Policy, Sight
+from tallymq._db.guard import Guard, Policy
 from tallymq._db.guard.undone import EndedOutOfSight, Undone, ended_out_of_sight, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
@@ -45,6 +45,7 @@ _FAILED_AFTER_COMMIT = (
     "A handler of group %s has committed message %s by itself, and then failed with %s. The message counts as done, "
     "and what followed that commit is lost"
 )
+_SHARED_ENDED = "A handler of group %s has ended the transaction of %d messages, the first being %s: %s"
 
 
 class HandlerTimeout(Exception):
@@ -206,6 +207,9 @@ class Inbox:
 
         Log an error if the handler of a single message had committed before it failed.
         """
+        if isinstance(error, EndedOutOfSight) and len(messages) > 1:
+            # Those whose inbox rows have committed count as done, and so get no dead letter.
+            log.error(_SHARED_ENDED, self._group, len(messages), messages[0].id, error)
         if (is_group or self._may_have_committed) and (yield from self._take_back_committed_claims(messages)):
             if is_group:
                 raise EndedByHandler from error
@@ -245,7 +249,7 @@ class Inbox:
                     yield from guard.finish()
         except Exception as error:
             guard.explain(error)
-            if guard.sight is Sight.NOTHING and guard.state.has_ended and not isinstance(error, Reject):
+            if guard.has_ended_out_of_sight and not isinstance(error, Reject):
                 raise ended_out_of_sight() from error
             if isinstance(error, Undone) or guard.attempt.cannot_share:
                 self._adapt_to(guard)
@@ -253,6 +257,8 @@ class Inbox:
         finally:
             self._may_have_committed = guard.may_have_committed
             guard.stop()
+        if guard.has_ended_out_of_sight:
+            raise ended_out_of_sight()
         self._adapt_to(guard)
         self._published = published
         return guard

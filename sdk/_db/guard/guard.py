@@ -106,6 +106,12 @@ class Guard:
             return False
         return self.sight is Sight.NOTHING or self.state.has_ended
 
+    @property
+    def has_ended_out_of_sight(self) -> bool:
+        """Whether the transaction is known to be over, and the hooks have seen no error or rollback that ended it."""
+        is_explained = self.history.has_error or self.history.has_rolled_back
+        return self.sight is not Sight.EVERYTHING and self.state.has_ended and not is_explained
+
     # For the owner of the transaction
 
     def start(self) -> Flow[None]:

@@ -63,6 +63,7 @@ SEE_STATEMENTS = ("trace_callback_set_by_the_program",)
 """The programs that return the SQL which has run. On a driver in C, that includes the statements of a publish."""
 LOUD = ("committed or rolled back inside", "COMMIT is left to TallyMQ", "a cursor must come from", ENDS_EARLY, UNDONE)
 LOUD_IN_DRIVER = {
+    "close": "closed",
     "explicit_begin_default": "within a transaction",
     "explicit_begin_manual": "within a transaction",
     "isolation_level_as_first_statement": "before any query",
@@ -77,7 +78,7 @@ def is_out_of_sight(driver, program):
 
 def fails_loudly(seen, times, program=""):
     """Return whether each call has failed with an error that names the cause, and no message was sent."""
-    texts = [LOUD_IN_DRIVER[program]] if program in LOUD_IN_DRIVER else LOUD
+    texts = [*LOUD, LOUD_IN_DRIVER[program]] if program in LOUD_IN_DRIVER else LOUD
     named = [any(text in error for text in texts) for error in seen["errors"]]
     return named == [True] * times and seen.get("messages") == []
 

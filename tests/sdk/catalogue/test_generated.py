@@ -153,7 +153,7 @@ def connection_guard_fault(program, bare, current, connection_guard):
         return None
     may_end = not {"commit", "rollback", "duplicate", "orphan"}.isdisjoint(program.steps.split())
     may_fail = may_end if program.driver in IN_C else program.binds_early
-    if may_fail and fails_loudly(seen, GROUP_SIZE if program.mode == "group" else 1):
+    if may_fail and fails_loudly(seen, GROUP_SIZE if program.mode == "group" else 1, program.steps.split()[-1]):
         return None
     return None if seen == observe(current, program, program.mode) else f"{program}: {seen}, not {expected}"
 
@@ -166,5 +166,7 @@ def test_the_connection_guard_is_right_or_loud(bare, current, connection_guard, 
     programs += [generate(DRIVERS[driver], chance) for _ in range(count)]
     savepoints = "publish savepoint publish savepoint publish release undo publish savepoint publish undo"
     programs.append(Generated(driver, "handler", savepoints, binds_early=not DRIVERS[driver].kind))
+    if driver in ("aiosqlite", "pymysql"):
+        programs.append(Generated(driver, "group", "publish write commit", binds_early=True))
     faults = [connection_guard_fault(each, bare, current, connection_guard) for each in programs]
     assert not any(faults), "\n".join(filter(None, faults))
