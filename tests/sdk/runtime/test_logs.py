@@ -1,4 +1,4 @@
-"""The client reports only through the logger "tallymq"."""
+"""The client reports only through the logger "tallymq" and its children."""
 
 import ast
 import subprocess
@@ -26,6 +26,15 @@ def calls_of(path: Path) -> list[ast.Call]:
     return [node for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))) if isinstance(node, ast.Call)]
 
 
+def logger_of(path: Path) -> str:
+    """The name of the one logger that a module may use."""
+    # `tallymq relay` and `sink` show the INFO lines of their own packages.
+    if path.parent.name in {"relay", "sink"}:
+        return f"tallymq.{path.parent.name}"
+    # An application can route the errors of dead letters to its tracker, or silence them, apart from the others.
+    return "tallymq.dead_letters" if path.name == "dead_letter_log.py" else "tallymq"
+
+
 def test_there_are_modules_to_look_at() -> None:
     assert {"client.py", "engine.py", "checker.py"} <= {path.name for path in MODULES}
 
@@ -33,8 +42,7 @@ def test_there_are_modules_to_look_at() -> None:
 @pytest.mark.long
 @for_each(MODULES)
 def test_no_module_has_another_logger_or_prints(path: Path) -> None:
-    # `tallymq relay` and `sink` show the INFO lines of their own packages, which therefore have child loggers.
-    logger = f"tallymq.{path.parent.name}" if path.parent.name in {"relay", "sink"} else "tallymq"
+    logger = logger_of(path)
     for call in calls_of(path):
         name = ast.unparse(call.func)
         text = f"line {call.lineno}: {name}"
