@@ -25,6 +25,7 @@ var (
 	errStale         = errors.New("the delivery came too late: the group has handled a later delivery of its key")
 	errPartlyApplied = errors.New("the handler failed after it had committed a part of its work, together with the inbox " +
 		"row; complete the work by hand, since the inbox skips a redrive")
+	errSnapshotTaken = errors.New("reading the horizons has taken the transaction's snapshot")
 	// The cluster recognizes the first two words.
 	errPruned = errors.New("inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it")
 )
@@ -60,7 +61,7 @@ type inbox[Tx any] struct {
 func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
 	ctx = context.WithValue(ctx, inHandler{}, in.store.db)
 	for retries := 0; ; retries++ {
-		err := in.try(ctx, m, in.options.Isolation)
+		err := in.try(ctx, m, in.options.Isolation, true)
 		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
 			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
 			in.fenceIfFailed(ctx, m, err)
@@ -90,13 +91,29 @@ func (in *inbox[Tx]) lockKey(ctx context.Context, conn tables.Conn, m *Delivery)
 	return conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), in.store.client.cluster.nowMs())
 }
 
+// checkWatermark does the part of lockKey that must follow the handler on MySQL.
+func (in *inbox[Tx]) checkWatermark(ctx context.Context, conn tables.Conn, m *Delivery) error {
+	if conn.Dialect != tables.MySQL || m.FencingToken == 0 {
+		return nil
+	}
+	isStale, err := conn.IsBelowWatermark(ctx, in.place, int64(m.Queue), int64(m.FencingToken))
+	if isStale {
+		return errStale
+	}
+	return err
+}
+
 func isVerdict(err error) bool {
 	var decided *verdict
 	return errors.As(err, &decided)
 }
 
 // try runs one transaction. It returns an *outage for a failure that is not the message's fault.
-func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.IsolationLevel) error {
+//
+// On MySQL, reading the horizons takes the snapshot that the handler would then read from. So with mayRestart it
+// starts over, and finds them cached unless it is very slow. Only then does it read them with a lock, which keeps a
+// pruner waiting until the handler ends.
+func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.IsolationLevel, mayRestart bool) error {
 	began := time.Now()
 	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation})
 	if err != nil {
@@ -110,9 +127,14 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	rows := in.rowsOf(m)
 	isNew, err := t.conn.Claim(ctx, in.place, rows)
 	if err == nil && isNew {
-		err = in.admit(ctx, t.conn, m, began)
+		err = in.admit(ctx, t.conn, m, began, mayRestart)
 	} else if err == nil {
 		err = in.skip(ctx, t, m, rows, out)
+	}
+	if errors.Is(err, errSnapshotTaken) {
+		deadlocks.remove(holder)
+		t.rollBack(ctx)
+		return in.try(ctx, m, isolation, false)
 	}
 	if err != nil && !isVerdict(err) && !errors.Is(err, errStale) {
 		return &outage{cause: explain(err)}
@@ -132,6 +154,9 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	})
 	err = deadlocks.noteReturn(holder, err)
 	if err == nil {
+		err = in.checkWatermark(ctx, t.conn, m)
+	}
+	if err == nil {
 		switch err = t.commit(ctx, out); {
 		case err == nil:
 			return nil
@@ -146,7 +171,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	// SET TRANSACTION cannot change the level after the inbox's statements, but may repeat the level of BEGIN.
 	wanted, isRefused := t.guard.RefusedIsolation(err)
 	if isRefused && isolation == in.options.Isolation && wanted != isolation && !errors.Is(err, errPartlyApplied) {
-		return in.try(ctx, m, wanted)
+		return in.try(ctx, m, wanted, true)
 	}
 	return err
 }
@@ -195,7 +220,7 @@ func (in *inbox[Tx]) rowsOf(m *Delivery) []tables.InboxRow {
 }
 
 // admit locks the key of a message that has no inbox row, and refuses the message if its row may have been pruned.
-func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, began time.Time) error {
+func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, began time.Time, mayRestart bool) error {
 	nowMs := in.store.client.cluster.nowMs()
 	if m.FencingToken != 0 {
 		isStale, err := in.lockKey(ctx, conn, m)
@@ -220,9 +245,10 @@ func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, b
 	in.mu.Lock()
 	horizons, read := in.horizons, in.horizonsRead
 	in.mu.Unlock()
-	if time.Since(read) >= tables.HorizonCached {
+	isExpired := time.Since(read) >= tables.HorizonCached
+	if isExpired {
 		var err error
-		if horizons, err = conn.Horizons(ctx, in.place); err != nil {
+		if horizons, err = conn.Horizons(ctx, in.place, !mayRestart); err != nil {
 			return err
 		}
 		// The transaction's snapshot may be as old as the transaction.
@@ -232,6 +258,9 @@ func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, b
 	}
 	if timeMs < horizons[int64(m.Queue)] {
 		return Reject(errPruned)
+	}
+	if isExpired && mayRestart && conn.Dialect == tables.MySQL {
+		return errSnapshotTaken
 	}
 	return nil
 }

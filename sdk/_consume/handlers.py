@@ -164,7 +164,13 @@ class Worker:
         if spec.source is None:
             return thread, None
         return thread, Inbox(
-            spec.source, spec.group, spec.topic, spec.sender, is_async=spec.is_async, takes_lists=spec.takes_lists
+            spec.source,
+            spec.group,
+            spec.topic,
+            spec.sender,
+            is_async=spec.is_async,
+            takes_lists=spec.takes_lists,
+            read_ahead=None if spec.interceptor is None else spec.interceptor.read_ahead,
         )
 
     @property

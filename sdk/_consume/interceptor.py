@@ -6,12 +6,13 @@ the message is handled again as a `Failed`. So a handler needs no savepoint, and
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Protocol
 
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
+from tallymq._db.steps import Rows, Statement
 from tallymq.types import Health, Message
 
 if TYPE_CHECKING:
@@ -53,13 +54,16 @@ class Consuming(Protocol):
 
 
 class Interceptor(Protocol):
-    """Wraps the handler of one consumer. If `concerns` is False for a message, no other method is called for it."""
+    """Wraps the handler of one consumer. It leaves a message alone if `concerns` is False for it."""
 
     def consumer(self, make: Callable[[], Consuming], engine: Engine, checker: Checker | None, /) -> Consuming:
         """Return the object that the client starts and closes. `make` creates a new consumer."""
 
     def concerns(self, message: Message, /) -> bool:
         """Return whether the interceptor applies to this message."""
+
+    def read_ahead(self, messages: Sequence[Message], /) -> Generator[Statement, Rows, bool]:
+        """On MySQL, make the plain reads that `around` needs. Return whether there were any, so a restart is due."""
 
     def around(
         self, messages: Sequence[Message], database: Sequence[object], handle: Callable[[Sequence[Message]], object], /

@@ -7,11 +7,11 @@ missing row does not prove that the message is new.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from datetime import datetime
 from typing import Protocol
 
-from tallymq._db.steps import Plain, now_ms
+from tallymq._db.steps import Rows, Statement, now_ms
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql import pruning
 from tallymq.proto.headers import INBOX_PRUNED
@@ -61,12 +61,19 @@ class Horizon:
         self._before_ms: dict[int, int] = {}
         self._read_ms = self._warned_ms = 0
 
-    def check(self, dialect: str, messages: Sequence[Delivered], claimed_ms: int) -> Plain:
+    def check(
+        self, dialect: str, messages: Sequence[Delivered], claimed_ms: int, *, may_restart: bool
+    ) -> Generator[Statement, Rows, bool]:
         """Verify that messages without an inbox row are newer than the horizon, and so are really new.
 
         Call this after a claim that began at `claimed_ms` and found no earlier rows. Raises Pruned, or SplitBatch for a
         batch.
+
+        Return whether the caller must roll back and claim again, this time without `may_restart`. On MySQL, reading the
+        horizons takes the snapshot that the handler would then read from. The second claim finds them cached, unless it
+        is very slow. Only then are they read with a lock, which keeps a pruner waiting until the handler ends.
         """
+        has_read = False
         for message in messages:
             time_ms = time_of(message)
             if message.repeat.repair_ms and not message.repeat.is_redriven:
@@ -76,13 +83,17 @@ class Horizon:
             if time_ms > claimed_ms - YOUNG_MS:
                 continue
             if not 0 <= now_ms() - self._read_ms < pruning.HORIZON_CACHED_MS and self._read_ms != claimed_ms:
-                self._before_ms = yield from pruning.horizons_for_consumer(dialect, self._group, self._topic)
+                self._before_ms = yield from pruning.horizons_for_consumer(
+                    dialect, self._group, self._topic, avoids_snapshot=not may_restart
+                )
                 self._read_ms = claimed_ms
+                has_read = True
             if time_ms < self._before_ms.get(message.queue, 0):
                 if len(messages) > 1:
                     raise SplitBatch
                 self._warn(message, claimed_ms)
                 raise Pruned(REASON)
+        return has_read and may_restart and dialect == "mysql"
 
     def _warn(self, message: Delivered, time_ms: int) -> None:
         if time_ms >= self._warned_ms + WARN_MS:

@@ -97,6 +97,8 @@ class Sender(Protocol):
 Body = Callable[[Adapter, Any], Flow[bool]]
 """The work inside a transaction, as a flow. It returns whether to commit."""
 Call = Callable[[Any], object]
+ReadAhead = Callable[[Sequence[Message]], Generator[steps.Statement, steps.Rows, bool]]
+"""See `Interceptor.read_ahead`."""
 
 
 class Inbox:
@@ -114,10 +116,12 @@ class Inbox:
         *,
         is_async: bool = False,
         takes_lists: bool = False,
+        read_ahead: ReadAhead | None = None,
     ) -> None:
         self._source = source
         self._is_async = is_async
         self._takes_lists = takes_lists
+        self._read_ahead = read_ahead
         self._sender = sender
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
@@ -169,38 +173,51 @@ class Inbox:
     def _handle(self, messages: Sequence[Message], calls: Sequence[Call]) -> Flow[bool]:
         is_new = False
 
-        def body(adapter: Adapter, connection: object) -> Flow[bool]:
+        def body(adapter: Adapter, connection: object, *, may_restart: bool) -> Flow[bool]:
             nonlocal is_new
-            is_new = yield from execute(adapter, connection, self._admit(adapter.dialect, messages))
+            is_new = yield from execute(adapter, connection, self.claims(adapter.dialect, messages))
             if not is_new:
-                yield from execute(adapter, connection, self._claim.replicate_reads(adapter.dialect, messages[0]))
+                yield from execute(adapter, connection, self._skip(adapter.dialect, messages[0]))
                 return True
-            if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
-                yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
-            guard = yield from self._call(adapter, connection, messages, calls)
-            if guard.history.has_rolled_back and len(calls) < len(messages):
-                # The handler's rollback may have been meant for one message of the batch, but has undone the work of
-                # the others too.
-                raise SplitBatch
-            # The rows were inserted together, so confirming one row confirms them all.
-            yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
-            if len(calls) > 1 and (yield from guard.transaction.uses_temporary_tables()):
-                raise EndedByHandler
-            if has_cursor:
-                yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
+            check = self._check_pruning(adapter.dialect, messages, may_restart=may_restart)
+            if (yield from execute(adapter, connection, check)):
+                return False
+            yield from self._apply(adapter, connection, messages, calls)
             return True
 
         self._progress = None
         self._duplicates = set()
         self._may_have_committed = False
+        policy = self._policy_for(messages)
         try:
-            yield from self._in_transaction(body, self._policy_for(messages))
+            if not (yield from self._in_transaction(partial(body, may_restart=True), policy)):
+                yield from self._in_transaction(partial(body, may_restart=False), policy)
         except Exception as error:
             yield from self._explain_failure(error, messages, is_group=len(calls) > 1)
             raise
         if not is_new and self._older_rows:
             yield from self._renew_rows(time_of(messages[0]))
         return is_new
+
+    def _apply(
+        self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
+    ) -> Flow[None]:
+        """Make the calls for messages that are claimed, and raise unless the transaction may commit."""
+        if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
+            yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
+        guard = yield from self._call(adapter, connection, messages, calls)
+        if guard.history.has_rolled_back and len(calls) < len(messages):
+            # The handler's rollback may have been meant for one message of the batch, but has undone the work of
+            # the others too.
+            raise SplitBatch
+        # The rows were inserted together, so confirming one row confirms them all.
+        yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
+        if adapter.dialect == "mysql":
+            yield from execute(adapter, connection, self.key_locks.check_watermarks(messages))
+        if len(calls) > 1 and (yield from guard.transaction.misses_commits()):
+            raise EndedByHandler
+        if has_cursor:
+            yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))
 
     def _explain_failure(self, error: Exception, messages: Sequence[Message], *, is_group: bool) -> Flow[None]:
         """After a failure, raise SplitBatch if the messages must run one at a time.
@@ -347,16 +364,21 @@ class Inbox:
             yield from self.key_locks.take(dialect, messages)
         return first
 
-    def _admit(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
-        """Like `claims`, but raise Pruned for a message that may seem new only because its row was pruned."""
-        is_new = yield from self.claims(dialect, messages)
-        if is_new:
-            yield from self._horizon.check(dialect, messages, self._claim.time_ms)
-        else:
-            ids = [name for name in (messages[0].inbox_id, messages[0].outbox_id) if name]
-            self._older_rows = yield from pruning.older_than(self._group, ids, time_of(messages[0]))
-            yield from warn_if_different(self._group, messages[0])
-        return is_new
+    def _check_pruning(
+        self, dialect: str, messages: Sequence[Message], *, may_restart: bool
+    ) -> Generator[steps.Statement, steps.Rows, bool]:
+        """Raise Pruned if a message may only seem new. Return whether to restart: see `Horizon.check`."""
+        must_restart = yield from self._horizon.check(dialect, messages, self._claim.time_ms, may_restart=may_restart)
+        if may_restart and dialect == "mysql" and self._read_ahead is not None:
+            must_restart |= yield from self._read_ahead(messages)
+        return must_restart
+
+    def _skip(self, dialect: str, duplicate: Message) -> Plain:
+        """Run the statements that a duplicate gets in place of its handler."""
+        ids = [name for name in (duplicate.inbox_id, duplicate.outbox_id) if name]
+        self._older_rows = yield from pruning.older_than(self._group, ids, time_of(duplicate))
+        yield from warn_if_different(self._group, duplicate)
+        yield from self._claim.replicate_reads(dialect, duplicate)
 
     def _in_transaction(self, body: Body, policy: Policy | None = None) -> Flow[bool]:
         """Run `body` in a transaction, and commit if it returns True. Retry after a conflict.

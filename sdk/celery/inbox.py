@@ -112,6 +112,8 @@ class InboxTask(Task):  # type: ignore[misc]
         for _repeat in range(REPEATS_MAX):
             try:
                 return self._in_transaction(database, claim, partial(self._guarded, database, call, duplicates))
+            except _Restart:
+                continue
             except _Repeat as repeat:
                 self._rolls_back = True
                 duplicates = repeat.duplicates
@@ -167,6 +169,10 @@ class _Repeat(Exception):
         self.duplicates = duplicates
 
 
+class _Restart(Exception):
+    """The claim must start over in a new transaction: see `Horizon.check`."""
+
+
 def _outcome_of(call: Callable[[], object]) -> object:
     """Return a task's result, or the `Ignore` to raise after the commit. That is no failure: `replace()` ends so."""
     try:
@@ -194,6 +200,8 @@ class _Claim:
         task_id, _, origin = str((request.headers or {}).get(_ORIGIN, "")).rpartition(" ")
         self._origin = self._key_of(origin) if task_id == request.id else ""
         self._rows = InboxClaim(group)
+        self._horizon = Horizon(group, place.topic)
+        self._may_restart = True
         self.has_called = False
         self._repeat, self._repaired_id = self._read_repeat()
         self.cause = Cause()
@@ -256,11 +264,7 @@ class _Claim:
             )
             drive(adapter, db, self._rows.delete([self._key]))
             return Ignore()
-        horizon = Horizon(self._group, self._place.topic)
-        try:
-            drive(adapter, db, horizon.check(adapter.dialect, [self._place], self._rows.time_ms))
-        except Pruned as error:
-            raise Reject(str(error), requeue=False) from None
+        self._check_horizon(db)
         self.has_called = True
         outcome, guard = call()
         self._drop_canvas()
@@ -270,6 +274,18 @@ class _Claim:
         if not (adapter.dialect == "sqlite" and str(getattr(task.backend, "url", "")).startswith("sqlite")):
             self._save(outcome)
         return outcome
+
+    def _check_horizon(self, db: object) -> None:
+        adapter = adapter_of(db)
+        check = self._horizon.check(adapter.dialect, [self._place], self._rows.time_ms, may_restart=self._may_restart)
+        try:
+            if drive(adapter, db, check):
+                self._may_restart = False
+                # The horizons count as fresh for the claim that has read them, however long it takes.
+                self._rows = InboxClaim(self._group)
+                raise _Restart
+        except Pruned as error:
+            raise Reject(str(error), requeue=False) from None
 
     def note_retry(self, database: Transactional) -> None:
         """Record that the message is finished, although its transaction was rolled back: the retry replaces it."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Generator
+from typing import NamedTuple
 
 from tallymq._db.steps import Plain, Rows, Statement, text
 from tallymq._db.visibility import Unreadable, may_have_rows, require_unfiltered
@@ -25,30 +26,43 @@ TARGETS = {Phase.ACTION: Outcome.DONE, Phase.COMPENSATION: Outcome.COMPENSATED, 
 """The state that a handler leaves."""
 
 
-def enter(dialect: str, command: Command) -> Generator[Statement, Rows, bool]:
-    """Move the barrier. Return whether the command's handler must run. Raises Reject."""
+class Entered(NamedTuple):
+    """What a command has found at its barrier."""
+
+    runs_handler: bool
+    is_new: bool
+    """Whether the step had no barrier. `refuse_if_pruned` must then follow."""
+
+
+def enter(dialect: str, command: Command) -> Generator[Statement, Rows, Entered]:
+    """Move the barrier."""
     target = TARGETS[command.phase]
     if command.phase is not Phase.CONFIRMATION and (yield from _insert(dialect, command, target, None)):
-        return command.phase is Phase.ACTION
+        return Entered(runs_handler=command.phase is Phase.ACTION, is_new=True)
     if command.phase is Phase.ACTION:
-        return False
+        return Entered(runs_handler=False, is_new=False)
     sql = "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = ?"
     moved = yield Statement(sql, [target.value, command.step, Outcome.DONE.value])
-    return moved.count == 1
+    return Entered(runs_handler=moved.count == 1, is_new=False)
 
 
-def decline(dialect: str, command: Command, reason: str) -> Generator[Statement, Rows, bool]:
-    """Record that an action will never run, unless its step has a state already. Raises Reject."""
-    return _insert(dialect, command, Outcome.DECLINED, to_json(reason))
+def decline(dialect: str, command: Command, reason: str) -> Generator[Statement, Rows, Entered]:
+    """Record that an action will never run, unless its step has a state already."""
+    is_new = yield from _insert(dialect, command, Outcome.DECLINED, to_json(reason))
+    return Entered(runs_handler=False, is_new=is_new)
 
 
 def _insert(dialect: str, command: Command, state: Outcome, detail: str | None) -> Generator[Statement, Rows, bool]:
     verb, ending = INSERT_OR_IGNORE[dialect]
     sql = f"{verb} tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, ?, ?){ending}"
     inserted = yield Statement(sql, [command.step, command.group, command.topic, state.value, detail])
-    if inserted.count and command.step < (yield from _watermark(dialect, command.group)):
-        raise Reject(f"barrier pruned: it is unknown whether the step {command.step} has run")
     return inserted.count == 1
+
+
+def refuse_if_pruned(command: Command, watermark: str) -> None:
+    """Raise Reject if a step that had no barrier may have lost it to pruning."""
+    if command.step < watermark:
+        raise Reject(f"barrier pruned: it is unknown whether the step {command.step} has run")
 
 
 def store_result(command: Command, result: object) -> Plain:
@@ -75,7 +89,8 @@ def watermark_id(group: str) -> str:
     return "pruned-" + hashlib.sha256(group.encode()).hexdigest()[:32]
 
 
-def _watermark(dialect: str, group: str) -> Generator[Statement, Rows, str]:
+def read_watermark(dialect: str, group: str) -> Generator[Statement, Rows, str]:
+    """Return the text before which the group's step ids may have been pruned. Raises Unreadable."""
     found = yield Statement("SELECT state FROM tallymq_barrier WHERE step_id = ?", [watermark_id(group)])
     if found.rows:
         return text(found.rows[0][0])

@@ -9,7 +9,7 @@ import asyncio
 import logging
 import re
 import uuid
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
@@ -318,6 +318,11 @@ class Coordinator:
     def concerns(self, _message: Message) -> bool:
         """See `Interceptor`."""
         return True
+
+    def read_ahead(self, _messages: Sequence[Message]) -> Generator[sql.Statement, sql.Rows, bool]:
+        """See `Interceptor`. All its reads before a callback take locks."""
+        yield from ()
+        return False
 
     def around(
         self, messages: Sequence[Message], _database: Sequence[object], handle: Callable[[Sequence[Message]], object]

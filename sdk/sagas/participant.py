@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from tallymq._base.encoding import encode_body
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.interceptor import Consuming, Failed
+from tallymq._db.adapter import adapter_of
 from tallymq._db.guard import call_for_effect
+from tallymq._db.steps import Rows, Statement, now_ms
+from tallymq._db.tables import is_forbidden, is_missing_table
+from tallymq._inbox.sql import pruning
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas import barrier
 from tallymq.sagas.client import Client, run_sql
@@ -32,6 +36,15 @@ from tallymq.sagas.protocol import (
 from tallymq.types import Message, Reject
 
 
+class _Sorted(NamedTuple):
+    """The messages of a call, by what they have found at their barriers."""
+
+    passed: list[tuple[Message, Command | None]]
+    stopped: list[tuple[Message, Command]]
+    new: list[Command]
+    """The commands whose steps had no barrier."""
+
+
 class Participant:
     """The `Interceptor` of an application's consumer. It acts only on commands that name the consumer's group."""
 
@@ -40,6 +53,9 @@ class Participant:
         self._spec = spec
         self._group = spec.group.encode() or None
         self._topic = spec.topic.encode()
+        self._watermark = ""
+        """The result of `read_ahead`."""
+        self._read_ms = 0
 
     def consumer(self, make: Callable[[], Consuming], _engine: object, _checker: object) -> Consuming:
         """Return the consumer itself."""
@@ -50,6 +66,20 @@ class Participant:
         return (
             message.headers.get(GROUP_HEADER, b"") == self._group and message.headers.get(TOPIC_HEADER) == self._topic
         )
+
+    def read_ahead(self, messages: Sequence[Message]) -> Generator[Statement, Rows, bool]:
+        """Read the barriers' watermark, as often as the horizons. A pruner waits for both before it deletes."""
+        began_ms = now_ms()
+        if 0 <= began_ms - self._read_ms < pruning.HORIZON_CACHED_MS or not any(map(self.concerns, messages)):
+            return False
+        try:
+            self._watermark = yield from barrier.read_watermark("mysql", self._spec.group)
+        except Exception as error:
+            # `around` explains these errors, and fails only the command.
+            if not (is_missing_table(error) or is_forbidden(error)):
+                raise
+        self._read_ms = began_ms
+        return True
 
     def around(
         self, messages: Sequence[Message], database: Sequence[object], handle: Callable[[Sequence[Message]], object]
@@ -62,22 +92,42 @@ class Participant:
             )
         self._client._require_checker("A handler that answers a saga")
         (db,) = database
-        passed: list[tuple[Message, Command | None]] = []
-        stopped: list[tuple[Message, Command]] = []
-        for message in messages:
-            command = command_of(message) if self.concerns(message) else None
-            if command is None or (yield from _enter(db, message, command)):
-                passed.append((message, command))
-            else:
-                stopped.append((message, command))
+        passed, stopped, new = yield from self._enter_all(db, messages)
+        # On MySQL, a plain read would take the handler's snapshot, and a locking read would lock the gap into which all
+        # new steps are inserted. So the handler relies on `read_ahead`, and the exact check follows it.
+        checks_last = adapter_of(db).dialect == "mysql"
+        if not checks_last:
+            yield from self._refuse_pruned(db, new)
         if passed:
             returned = yield from call_for_effect(db, partial(handle, [message for message, _command in passed]))
             for (message, command), result in zip(passed, self._results(returned, len(passed)), strict=True):
                 if command is not None:
                     yield from self._answer(db, message, command, result)
+        if checks_last:
+            yield from self._refuse_pruned(db, new)
         for message, command in stopped:
             reply = yield from run_sql(db, partial(barrier.recorded_reply, command=command))
             self._client._publish_with(db, reply.to(command.reply_to, trace_of(message.headers)), None)
+
+    def _enter_all(self, db: object, messages: Sequence[Message]) -> Flow[_Sorted]:
+        found = _Sorted(passed=[], stopped=[], new=[])
+        for message in messages:
+            command = command_of(message) if self.concerns(message) else None
+            if command is None:
+                found.passed.append((message, None))
+                continue
+            entered = yield from _enter(db, message, command)
+            (found.passed if entered.runs_handler else found.stopped).append((message, command))
+            if entered.is_new:
+                barrier.refuse_if_pruned(command, self._watermark)
+                found.new.append(command)
+        return found
+
+    def _refuse_pruned(self, db: object, commands: Sequence[Command]) -> Flow[None]:
+        if commands:
+            watermark = yield from run_sql(db, partial(barrier.read_watermark, group=self._spec.group))
+            for command in commands:
+                barrier.refuse_if_pruned(command, watermark)
 
     def _results(self, returned: object, count: int) -> Sequence[object]:
         if returned is None or not self._spec.takes_lists:
@@ -116,12 +166,11 @@ class Participant:
         return reply.to(command.reply_to, trace_of(message.headers))
 
 
-def _enter(db: object, message: Message, command: Command) -> Flow[bool]:
+def _enter(db: object, message: Message, command: Command) -> Flow[barrier.Entered]:
     if not isinstance(message, Failed):
         return (yield from run_sql(db, lambda dialect: barrier.enter(dialect, command)))
     reason = message.reason[:REASON_LENGTH_MAX]
-    yield from run_sql(db, lambda dialect: barrier.decline(dialect, command, reason))
-    return False
+    return (yield from run_sql(db, lambda dialect: barrier.decline(dialect, command, reason)))
 
 
 def _valid_command(message: Message) -> Command | None:

@@ -246,6 +246,34 @@ def a_reset_applies_nothing_again_unless_asked_to(rig: Rig) -> None:
     rig.expect_handled("compressed", "compressed")
 
 
+@scenario("snapshots")
+def a_read_after_a_lock_sees_the_latest_commits(rig: Rig) -> None:
+    def lock_and_read(transaction: Transaction) -> None:
+        rig.database.run("DELETE FROM effect")
+        transaction.sql("SELECT 1 FROM account FOR UPDATE")
+        # The subquery fails if it still sees the two deleted rows.
+        error = transaction.sql("SELECT (SELECT label FROM effect)")
+        expect(f"the error of the first read of {transaction.label}", error, None)
+        transaction.send("return")
+
+    two_rows = "INSERT INTO effect (label) VALUES ('deleted'), ('deleted')"
+    rig.start()
+    rig.database.run(two_rows)
+    sender = rig.program.begin("sender")
+    lock_and_read(sender)
+    sender.outcome()
+
+    rig.database.run(two_rows)
+    send_as_repaired_handler(rig, "old", first_copy_time_ms=1)  # Its age makes the client read the horizons.
+    handler = rig.program.handler()
+    # These would wait if the client had locked the gap in which a missing watermark belongs.
+    others = [rig.deliver(label) for label in "abc"]
+    for each in (handler, *others):
+        lock_and_read(each)
+    rig.drain()
+    rig.expect_handled()
+
+
 @scenario("stale-deliveries")
 def a_stale_delivery_is_not_applied(rig: Rig) -> None:
     rig.broker.allow_attempts(1)

@@ -20,6 +20,8 @@ from tests.support.tcp_proxy import TcpProxy
 
 RULES = "docs/client-rules.md"
 SCENARIOS = [each for module in (sending, receiving) for each in vars(module).values() if isinstance(each, Scenario)]
+SNAPSHOT_SCENARIOS = [each for each in SCENARIOS if each.rule in {"snapshots", "stale-deliveries"}]
+"""Those for which a client needs other steps on MySQL."""
 LANES = 3
 """How many scenarios run at once, since they mostly wait. The scenarios of a lane share a node and a process."""
 
@@ -38,9 +40,11 @@ class Verdict:
         return "\n        ".join(filter(None, lines))
 
 
-def assert_conforms(command: Sequence[str], folder: Path, database: str = "postgresql") -> None:
+def assert_conforms(
+    command: Sequence[str], folder: Path, database: str = "postgresql", scenarios: Sequence[Scenario] = SCENARIOS
+) -> None:
     """Fail a test unless the program passes every scenario for which it has the features."""
-    failures = [verdict for verdict in run(command, folder, database) if verdict.result == "FAILED"]
+    failures = [verdict for verdict in run(command, folder, database, scenarios) if verdict.result == "FAILED"]
     assert not failures, "\n".join(f"{each}\n{each.log.read_text('utf-8')[-4_000:]}" for each in failures)
 
 

@@ -41,6 +41,7 @@ A module imports only those in the rows below it, or later in its row:
     attempt, history, state           whether to run a call again, what it has done, and whether that may commit
     messages, swallowed, repeats      the messages that wait for COMMIT, and the publishes that fail or repeat
     commit_effects, local_settings    what else PostgreSQL's COMMIT does
+    first_reads                       what else MySQL's COMMIT does: it ends the snapshot
     unseen                            what the database tells where the hooks do not see
     routing, cpython, stored_methods  the process-wide changes of the default guard
     link, hooks, intercept            the hooked connection, the adapters' contract, and how methods are overridden

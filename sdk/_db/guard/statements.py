@@ -118,6 +118,8 @@ class Statements:
         """Record statements that go to the database as they are. Raises ConfigurationError."""
         for part in parts:
             self._transaction.history.ran(part)
+            if self._transaction.first_reads is not None:
+                self._transaction.first_reads.note(part)
             if part.kind is Kind.PROCEDURE:
                 self._transaction.require_single("A stored procedure that commits")
                 self._state.has_called_procedure = True

@@ -7,6 +7,7 @@ from tallymq._db import errors
 from tallymq._db.guard.attempt import Attempt
 from tallymq._db.guard.checkpoints import Checkpoints
 from tallymq._db.guard.commit_effects import CHECK_CONSTRAINTS, CommitEffects
+from tallymq._db.guard.first_reads import FirstReads
 from tallymq._db.guard.history import History
 from tallymq._db.guard.link import Link
 from tallymq._db.guard.local_settings import LocalSettings
@@ -29,6 +30,7 @@ class Transaction:
         self.effects: CommitEffects | None = None
         if link.dialect == "postgresql" and not policy.only_watches:
             self.effects = CommitEffects(link.execute, LocalSettings(link.execute_ahead, has_queried=has_queried))
+        self.first_reads = FirstReads() if link.dialect == "mysql" and policy.is_shared else None
         self._has_flushed_last = False
 
     # The application's commits
@@ -189,6 +191,8 @@ class Transaction:
             elif self.checkpoints.is_set:
                 yield from self.checkpoints.release()
         self.history = History(self.checkpoints, is_of_call=True)
+        if self.first_reads is not None:
+            self.first_reads.begin_call()
 
     def flush(self, *, is_last: bool) -> Flow[None]:
         """Have an ORM prepare for a commit, between the calls of a group or after the last call."""
@@ -218,6 +222,11 @@ class Transaction:
             # After an error that the application caught, COMMIT would roll back silently. This query fails instead.
             yield self._link.execute(Statement("SELECT 1"))
 
-    def uses_temporary_tables(self) -> Flow[bool]:
-        """Once the guard has stopped, return whether a commit between the calls would have cleaned a table up."""
+    def misses_commits(self) -> Flow[bool]:
+        """Once the guard has stopped, return whether a commit between the calls would have made a difference.
+
+        It would have renewed MySQL's snapshot, or cleaned a temporary table of PostgreSQL up.
+        """
+        if self.first_reads is not None:
+            return (yield from self.first_reads.need_own_snapshots(self._link.execute))
         return self.effects is not None and bool((yield from self.effects.cleanups()) or self.effects.unknown)

@@ -7,6 +7,8 @@ Invariants:
         what the first committed.
     - An old row may be deleted once its token is merged into its queue's watermark. Tokens grow across the whole queue,
       so a timely delivery of the key is above the watermark, and a stale delivery is not.
+    - The watermark is read after the key's row was locked, and without a lock, which would make the handlers of a queue
+      wait for one another. On MySQL such a read takes the transaction's snapshot, so there it follows the handler.
 """
 
 from __future__ import annotations
@@ -85,18 +87,17 @@ def _upsert(dialect: str, place: Sequence[str], rows: Sequence[Sequence[object]]
 
 
 def _select_tokens(dialect: str, place: Sequence[str], queue: int, names: Sequence[str]) -> Statement:
-    """Return the query for the latest tokens of these keys of one queue, and for the queue's watermark.
+    """Return the query for the latest tokens of these keys of one queue and, except on MySQL, for its watermark.
 
-    The upsert has already locked the rows, so FOR UPDATE never waits; it only bypasses the snapshot. The watermark is
-    read without a lock, because a lock would serialize all handlers of the queue.
+    The upsert has already locked the rows, so FOR UPDATE never waits; it only bypasses the snapshot.
     """
+    if dialect == "mysql":
+        # With an IN list, MySQL may scan and lock all keys of the topic. So query each key separately.
+        own = "(SELECT turn, token, 0 FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn = ? FOR UPDATE)"
+        return Statement(" UNION ALL ".join([own] * len(names)), [value for name in names for value in (*place, name)])
     ending = "" if dialect == "sqlite" else " FOR UPDATE"
     watermark = "SELECT f.token FROM tallymq_turn f WHERE f.consumer_group = ? AND f.topic = ? AND f.turn = ?"
     select = f"SELECT turn, token, ({watermark}) FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn"  # noqa: S608
-    if dialect == "mysql":
-        # With an IN list, MySQL may scan and lock all keys of the topic. So query each key separately.
-        sql = " UNION ALL ".join([f"({select} = ?{ending})"] * len(names))
-        return Statement(sql, [value for name in names for value in (*place, _watermark(queue), *place, name)])
     sql = f"{select} IN ({', '.join('?' * len(names))}){ending}"
     return Statement(sql, [*place, _watermark(queue), *place, *names])
 
@@ -104,7 +105,10 @@ def _select_tokens(dialect: str, place: Sequence[str], queue: int, names: Sequen
 def take(
     dialect: str, group: str, topic: str, deliveries: Sequence[FencingToken]
 ) -> Generator[Statement, Rows, list[FencingToken]]:
-    """Record the tokens of distinct keys, in the handler's transaction and before it runs. Return the stale ones."""
+    """Record the tokens of distinct keys, in the handler's transaction and before it runs. Return the stale ones.
+
+    On MySQL, `below_watermarks` must follow the handler.
+    """
     place = (group, topic)
     # Sorted, so that concurrent handlers of overlapping keys cannot deadlock.
     ordered = sorted(deliveries, key=lambda delivery: delivery.name)
@@ -123,6 +127,17 @@ def take(
             highest = {text(row[0]): max(_number(row[1]), _number(row[2])) for row in found.rows}
             stale += [delivery for name, delivery in by_name.items() if highest[name] > delivery.token]
     return stale
+
+
+def below_watermarks(
+    group: str, topic: str, deliveries: Sequence[FencingToken]
+) -> Generator[Statement, Rows, list[FencingToken]]:
+    """Return the deliveries that are stale by their queue's watermark. `take` must have locked their keys."""
+    names = [_watermark(queue) for queue in _by_queue(deliveries)]
+    select = "SELECT queue, token FROM tallymq_turn WHERE consumer_group = ? AND topic = ? AND turn IN"
+    found = yield Statement(f"{select} ({', '.join('?' * len(names))})", [group, topic, *names])
+    watermarks = {number(queue): number(token) for queue, token in found.rows}
+    return [delivery for delivery in deliveries if watermarks.get(delivery.queue, 0) > delivery.token]
 
 
 def _stale_at_serializable(

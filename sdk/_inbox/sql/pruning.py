@@ -67,24 +67,33 @@ def require_visible(dialect: str) -> Plain:
         yield from require_unfiltered(dialect, table)
 
 
-def horizons(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
-    """Return the horizon of each queue that was pruned, in Unix milliseconds. Raises Unreadable."""
+def horizons(dialect: str, group: str, topic: str, locking: str = "") -> Generator[Statement, Rows, dict[int, int]]:
+    """Return the horizon of each queue that was pruned, in Unix milliseconds. Raises Unreadable.
+
+    `locking` is the query's locking clause.
+    """
     if not (yield from may_have_rows(dialect, "tallymq_pruned")):
         return {}
-    found = yield Statement(f"SELECT queue, before_ms FROM tallymq_pruned WHERE {_OF_TOPIC}", [group, topic])  # noqa: S608 - a constant
+    found = yield Statement(f"SELECT queue, before_ms FROM tallymq_pruned WHERE {_OF_TOPIC}{locking}", [group, topic])  # noqa: S608 - constants
     return {number(queue): number(before_ms) for queue, before_ms in found.rows}
 
 
-def horizons_for_consumer(dialect: str, group: str, topic: str) -> Generator[Statement, Rows, dict[int, int]]:
+def horizons_for_consumer(
+    dialect: str, group: str, topic: str, *, avoids_snapshot: bool = False
+) -> Generator[Statement, Rows, dict[int, int]]:
     """Like `horizons`, but for a consumer whose role may lack access to `tallymq_pruned`.
 
     MySQL gives such a role the same error whether the table is missing or forbidden. So a pruner also leaves a notice
     row in the inbox, and without that row the consumer knows that nothing was pruned.
+
+    With `avoids_snapshot`, MySQL reads with a shared lock, for which the right to SELECT is enough.
     """
+    locking = " LOCK IN SHARE MODE" if avoids_snapshot and dialect == "mysql" else ""
     try:
-        return (yield from horizons(dialect, group, topic))
+        return (yield from horizons(dialect, group, topic, locking))
     except Unreadable:
-        if dialect != "mysql" or (yield Statement(*schema.select_inbox("", [_notice_id(group, topic)]))).rows:
+        notice, values = schema.select_inbox("", [_notice_id(group, topic)])
+        if dialect != "mysql" or (yield Statement(notice + locking, values)).rows:
             raise
     return {}
 

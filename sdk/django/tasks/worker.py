@@ -219,7 +219,8 @@ def _locked(task_id: str) -> Iterator[TaskRecord]:
         # An update locks in every database. SQLite has no SELECT FOR UPDATE.
         if not row.update(status=F("status")):
             raise Reject("The table has no such task: it was deleted, or the database was restored from a backup.")
-        record = row.get()
+        # On MySQL, a plain read would take the snapshot that an ATOMIC task then reads from.
+        record = row.select_for_update().get()
         if record.finished_at is not None:
             # MySQL does not replicate an update that changes nothing.
             adapter = adapter_of(connection)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.conformance.runner import assert_conforms
+from tests.conformance.runner import SNAPSHOT_SCENARIOS, assert_conforms
 from tests.support.java import BOOT_3, BOOT_4, program
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_java, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
@@ -20,3 +20,7 @@ pytestmark = [pytest.mark.long, pytest.mark.needs_java, pytest.mark.needs_postgr
 )
 def test_java_conforms(boot, transactions, database, tmp_path):
     assert_conforms([*program("programs.Conformance", boot), transactions], tmp_path, database)
+
+
+def test_java_leaves_the_snapshot_to_the_listener(tmp_path):
+    assert_conforms([*program("programs.Conformance", BOOT_4), "jdbc"], tmp_path, "mariadb", SNAPSHOT_SCENARIOS)

@@ -13,9 +13,12 @@ from sqlalchemy.orm import sessionmaker
 
 from tallymq import Tally
 from tallymq._base.records import RECORD_BYTES_MAX
+from tallymq.celery import InboxTask
 from tallymq.databases.schema import statements
 from tests.sdk.celery.test_sessions import Order, Shop
+from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
 
+MYSQL = pytest.param("mysql", marks=[pytest.mark.long, pytest.mark.needs_mariadb])
 ASYNC_DRIVERS = {"sqlite": "aiosqlite", "postgresql": "asyncpg", "mysql": "aiomysql"}
 DEBIT = "UPDATE funds SET amount = amount - 1"
 FUNCTIONS = {
@@ -31,7 +34,7 @@ WRITES = ["SELECT spend()", f"{DEBIT} WHERE amount < 0", "UPDATE funds SET amoun
     params=[
         "sqlite",
         pytest.param("postgresql", marks=[pytest.mark.long, pytest.mark.needs_postgres]),
-        pytest.param("mysql", marks=[pytest.mark.long, pytest.mark.needs_mariadb]),
+        MYSQL,
     ],
 )
 def engine(request, tmp_path_factory):
@@ -218,3 +221,19 @@ def test_a_serializable_read_is_no_write(shop):
         session.connection(execution_options={"isolation_level": "SERIALIZABLE"}).execute(text(READS[0])).close()
         shop.app.send_task("report")
     assert shop.sent() == ["report"]
+
+
+@pytest.mark.usefixtures("no_waiting")
+@pytest.mark.parametrize("engine", [MYSQL], indirect=True)
+def test_an_old_task_takes_the_snapshot_itself(shop, engine):
+    seen = []
+
+    @shop.app.task(base=InboxTask, bind=True, shared=False)
+    def read_after_another_commit(task):
+        with engine.begin() as other:
+            other.execute(text("UPDATE funds SET amount = 77"))
+        seen.append(task.db.scalar(text("SELECT amount FROM funds")))
+
+    read_after_another_commit.delay()
+    shop.finish(1)
+    assert seen == [77]

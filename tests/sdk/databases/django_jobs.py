@@ -1,6 +1,7 @@
 """The tasks of test_django_tasks.py. A task needs configured settings, so the tests import this module late."""
 
 import threading
+from contextlib import closing
 
 from django.db import connections
 from django_tasks import task
@@ -36,6 +37,16 @@ def take(context, failures=0):
 @task(queue_name="mail")
 async def double(number):
     return 2 * number
+
+
+@task
+def read_after_another_commit():
+    other = connections.create_connection(alias())
+    with closing(other), other.cursor() as cursor:
+        cursor.execute("UPDATE account SET balance = 7")
+    with connections[alias()].cursor() as cursor:
+        cursor.execute("SELECT balance FROM account")
+        return cursor.fetchone()[0]
 
 
 @task

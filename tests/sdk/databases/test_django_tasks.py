@@ -127,6 +127,14 @@ def test_the_check_decides_after_a_crash_of_the_web_process(shop: Shop, step: st
     assert (shop.jobs.calls, shop.records.count()) == (calls, len(calls))
 
 
+@pytest.mark.parametrize("alias", [MARIADB])
+def test_an_atomic_task_takes_the_snapshot_itself(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(connections.settings["mysql"], "OPTIONS", {"isolation_level": "repeatable read"})
+    result = shop.jobs.read_after_another_commit.enqueue()
+    shop.work(ATOMIC=True)
+    assert (shop.advance(0, result), result.return_value) == (["SUCCESSFUL"], 7)
+
+
 @ALL_DATABASES
 def test_a_result_keeps_its_values_and_a_second_delivery_does_not_run_the_task(shop: Shop) -> None:
     from django_tasks.signals import task_enqueued, task_finished, task_started

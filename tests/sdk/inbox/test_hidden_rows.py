@@ -9,7 +9,6 @@ import pytest
 from tallymq import ConfigurationError, Retry, Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq.sagas import barrier
-from tallymq.sagas.protocol import Command, Phase
 from tests.sdk.adapters import ADD, mariadb_bank, postgres_bank
 from tests.support.replicas import ask
 from tests.support.waiting import wait_for
@@ -110,14 +109,13 @@ def test_reconcile_and_prune_refuse_a_policy_until_the_role_is_told_to_trust_it(
 
 
 @pytest.mark.needs_postgres
-def test_a_step_does_not_run_while_the_watermark_of_its_barrier_may_be_hidden(postgres, url):
-    def enter(step):
-        command = Command("saga", "1", step, Phase.ACTION, "g", "t", "replies", [])
+def test_a_watermark_of_barriers_that_may_be_hidden_is_not_taken_for_none(postgres, url):
+    def read_watermark():
         with closing(psycopg.connect(url)) as connection:
-            return drive(adapter_of(connection), connection, barrier.enter("postgresql", command))
+            return drive(adapter_of(connection), connection, barrier.read_watermark("postgresql", "g"))
 
     ask(postgres, FILTER.format("tallymq_barrier", "topic"))
-    assert enter("before any pruning")
+    assert read_watermark() == ""
     ask(postgres, HORIZON)
     with pytest.raises(ConfigurationError, match="may hide rows of tallymq_barrier"):
-        enter("afterwards")
+        read_watermark()

@@ -36,6 +36,7 @@ def prune_both(world):
 @pytest.mark.parametrize("driver", ONE_EACH)
 def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(request, tmp_path, place, driver):
     bank = bank_of(request, tmp_path, driver)
+    calls = []
     with Tally(place.url, group="shop", checker=bank.url(), inbox=bank.url()) as tally:
         order, waiting = (
             tally.saga("order", [step("a")], concurrency=1),
@@ -44,6 +45,7 @@ def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(requ
 
         @tally.consumer("a", group="stock", concurrency=1)
         def take(_message, db):
+            calls.append(1)
             db.cursor().execute(SUBTRACT)
 
         tally.start()
@@ -56,7 +58,7 @@ def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(requ
         assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == []
         tally.admin.reset_group("stock", "a", to="earliest", reapply=True)
         place.wait_until_idle(WAIT_S)
-    assert (bank.balance(), bank.ask(BARRIERS)) == (900, [])
+    assert (bank.balance(), bank.ask(BARRIERS), calls) == (900, [], [1])
     assert [letter.reason[:14] for letter in place.dead_letters("a", "stock")] == ["barrier pruned"]
 
 

@@ -10,10 +10,13 @@ import (
 // A key lock is a row of tallymq_turn with the highest fencing token that a key was handled with. Recording a token
 // locks the row until the transaction ends. An old row may be deleted once its token is merged into the watermark of
 // its queue: tokens grow across the whole queue, so a timely delivery is above the watermark, and a stale one is not.
+// The watermark is read after the key's row was locked, and without a lock, which would make the handlers of a queue
+// wait for one another. On MySQL such a read takes the transaction's snapshot, so there it follows the handler.
 
 const (
 	watermarkPrefix = "queue "
 	ofInbox         = "consumer_group = ? AND topic = ?"
+	selectHigher    = "SELECT 1 FROM tallymq_turn WHERE " + ofInbox + " AND turn = ? AND token > ?"
 )
 
 // KeyLockName returns the name of a key's row.
@@ -21,7 +24,8 @@ func KeyLockName(keyHash uint64) string {
 	return fmt.Sprintf("%016x", keyHash)
 }
 
-// LockKey records a delivery's fencing token, and reports whether a later delivery of the key has been handled.
+// LockKey records a delivery's fencing token, and reports whether a later delivery of the key has been handled. On
+// MySQL, IsBelowWatermark must follow the handler.
 func (c Conn) LockKey(ctx context.Context, inbox Inbox, name string, queue, token, nowMs int64) (bool, error) {
 	watermark := fmt.Sprint(watermarkPrefix, queue)
 	own, err := c.raise(ctx, inbox, name, queue, token, nowMs)
@@ -43,8 +47,10 @@ func (c Conn) LockKey(ctx context.Context, inbox Inbox, name string, queue, toke
 		}
 		return max(number(own[0][0]), number(floor[0][0])) > token, c.run(ctx, "RELEASE SAVEPOINT tallymq_floor")
 	}
-	// The row is locked already, so FOR UPDATE only bypasses the snapshot. The watermark is read without a lock, which
-	// would serialize all handlers of the queue.
+	// The row is locked already, so FOR UPDATE only bypasses the snapshot.
+	if c.Dialect == MySQL {
+		return c.exists(ctx, selectHigher+c.forUpdate(), inbox.Group, inbox.Topic, name, token)
+	}
 	row, err := c.row(ctx, "SELECT token, (SELECT f.token FROM tallymq_turn f WHERE f.consumer_group = ? "+
 		"AND f.topic = ? AND f.turn = ?) FROM tallymq_turn WHERE "+ofInbox+" AND turn = ?"+c.forUpdate(),
 		inbox.Group, inbox.Topic, watermark, inbox.Group, inbox.Topic, name)
@@ -52,6 +58,11 @@ func (c Conn) LockKey(ctx context.Context, inbox Inbox, name string, queue, toke
 		return false, err
 	}
 	return max(number(row[0]), number(row[1])) > token, nil
+}
+
+// IsBelowWatermark reports whether a delivery is stale by its queue's watermark. LockKey must have locked its key.
+func (c Conn) IsBelowWatermark(ctx context.Context, inbox Inbox, queue, token int64) (bool, error) {
+	return c.exists(ctx, selectHigher, inbox.Group, inbox.Topic, fmt.Sprint(watermarkPrefix, queue), token)
 }
 
 // raise upserts a row and keeps the higher token. On PostgreSQL it returns that token and the isolation level.

@@ -31,7 +31,13 @@ func (i Inbox) NoticeID() string {
 
 // Horizons returns the horizon of each queue that was pruned, in Unix milliseconds. It leaves the transaction usable
 // if tallymq_pruned is missing, and returns ErrUnreadable if that table may have rows that the role cannot see.
-func (c Conn) Horizons(ctx context.Context, inbox Inbox) (map[int64]int64, error) {
+//
+// With avoidsSnapshot, MySQL reads with a shared lock, for which the right to SELECT is enough.
+func (c Conn) Horizons(ctx context.Context, inbox Inbox, avoidsSnapshot bool) (map[int64]int64, error) {
+	locking := ""
+	if avoidsSnapshot && c.Dialect == MySQL {
+		locking = " LOCK IN SHARE MODE"
+	}
 	if c.Dialect == PostgreSQL {
 		access, err := c.query(ctx, "SELECT CAST(has_table_privilege(oid, 'SELECT') AS integer) FROM pg_class "+
 			"WHERE oid = to_regclass('tallymq_pruned') AND NOT (relkind = 'r' AND pg_relation_size(oid) = 0)")
@@ -45,12 +51,13 @@ func (c Conn) Horizons(ctx context.Context, inbox Inbox) (map[int64]int64, error
 			return nil, err
 		}
 	}
-	rows, err := c.query(ctx, "SELECT queue, before_ms FROM tallymq_pruned WHERE "+ofInbox, inbox.Group, inbox.Topic)
+	rows, err := c.query(ctx, "SELECT queue, before_ms FROM tallymq_pruned WHERE "+ofInbox+locking, inbox.Group, inbox.Topic)
 	if c.Dialect != PostgreSQL && IsMissingTable(err) {
 		return nil, nil
 	}
 	if c.Dialect == MySQL && IsForbidden(err) {
-		if _, isPruned, err := c.Lookup(ctx, Inbox{}, inbox.NoticeID()); !isPruned {
+		const notice = "SELECT 1 FROM tallymq_inbox WHERE consumer_group = '' AND message_id = ?"
+		if isPruned, err := c.exists(ctx, notice+locking, inbox.NoticeID()); !isPruned {
 			return nil, err
 		}
 		return nil, fmt.Errorf("%w of tallymq_pruned: grant SELECT on it", ErrUnreadable)
@@ -98,7 +105,7 @@ func (c Conn) Advance(ctx context.Context, inbox Inbox, queue, beforeMs, beforeO
 			return err
 		}
 	}
-	stored, err := c.Horizons(ctx, inbox)
+	stored, err := c.Horizons(ctx, inbox, false)
 	if err == nil && stored[queue] < beforeMs {
 		return fmt.Errorf("%w of tallymq_pruned: an update had no effect", ErrUnreadable)
 	}

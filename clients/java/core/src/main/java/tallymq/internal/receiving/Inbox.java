@@ -62,6 +62,7 @@ final class Inbox {
      * @throws RejectException if the message's row may have been pruned
      */
     boolean claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
+        long highestToken = sql.isPostgres() ? 0 : readAhead(sql, message.raw());
         var rows = new InboxRows(sql, group, topic);
         if (!rows.claim(message.inboxRows(), message.timeMs())) {
             long hash = message.derivedHash();
@@ -70,12 +71,13 @@ final class Inbox {
             }
             return false;
         }
-        if (message.raw().getFencingToken() != 0 && !lockKey(sql, message)) {
+        long token = message.raw().getFencingToken();
+        if (token != 0 && (token < highestToken || !lockKey(sql, message))) {
             throw new StaleDeliveryException();
         }
         Cached cached = horizons;
         if (cached.expiry().hasPassed()) {
-            cached = new Cached(new Horizons(sql, group, topic).read(), snapshotExpiry);
+            cached = new Cached(new Horizons(sql, group, topic).readLatest(), snapshotExpiry);
             horizons = cached;
         }
         long queue = message.raw().getQueue();
@@ -83,6 +85,27 @@ final class Inbox {
             throw new RejectException(PRUNED);
         }
         return true;
+    }
+
+    /**
+     * Makes a claim's plain reads on MySQL, and then restarts the transaction. Otherwise they would take the snapshot,
+     * and a handler that locks a row would still read what it held before. Returns the key's highest token.
+     */
+    private long readAhead(Sql sql, ReceivedMessage message) throws SQLException {
+        // With half of their time left, only a very slow claim has to read the horizons with a lock.
+        boolean needsHorizons = horizons.expiry().leftMs() < Horizons.CACHED.toMillis() / 2;
+        boolean hasKey = message.getFencingToken() != 0;
+        if (!needsHorizons && !hasKey) {
+            return 0;
+        }
+        if (needsHorizons) {
+            Deadline expiry = Deadline.after(Horizons.CACHED);
+            horizons = new Cached(new Horizons(sql, group, topic).read(), expiry);
+        }
+        long token =
+                hasKey ? new KeyLocks(sql, group, topic).highestToken(message.getKeyHash(), message.getQueue()) : 0;
+        sql.restart();
+        return token;
     }
 
     boolean has(Received message) {

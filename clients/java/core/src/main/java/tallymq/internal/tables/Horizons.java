@@ -23,8 +23,17 @@ public record Horizons(Sql sql, String group, String topic) {
 
     /** Returns the horizon of each queue that was pruned, in Unix milliseconds. */
     public Map<Long, Long> read() throws SQLException {
+        return select("");
+    }
+
+    /** Like {@link #read}, but takes no snapshot on MySQL. A pruner there waits until the transaction ends. */
+    public Map<Long, Long> readLatest() throws SQLException {
+        return select(sql.isPostgres() ? "" : " LOCK IN SHARE MODE");
+    }
+
+    private Map<Long, Long> select(String locking) throws SQLException {
         new Schema(sql).requireUnfiltered("tallymq_pruned");
-        return sql.rows("SELECT queue, before_ms FROM tallymq_pruned WHERE " + OWN, group, topic).stream()
+        return sql.rows("SELECT queue, before_ms FROM tallymq_pruned WHERE " + OWN + locking, group, topic).stream()
                 .collect(Collectors.toMap(row -> row.number(0), row -> row.number(1)));
     }
 

@@ -15,11 +15,27 @@ public record KeyLocks(Sql sql, String group, String topic) {
     private static final String OWN = "consumer_group = ? AND topic = ?";
     private static final Duration KEPT = Duration.ofDays(7);
 
-    /** Locks a key and records a token. Returns false if a later delivery of the key has been handled. */
+    /**
+     * Returns the key's highest token, or its queue's watermark if that is higher, without taking a lock. Only a row
+     * that is written after this call and deleted before {@link #lock} escapes both, and rows are kept for days.
+     */
+    public long highestToken(String keyHash, long queue) throws SQLException {
+        String query = "SELECT MAX(token) FROM tallymq_turn WHERE " + OWN + " AND turn IN (?, ?)";
+        return sql.row(query, group, topic, keyHash, WATERMARK + queue).number(0);
+    }
+
+    /**
+     * Locks a key and records a token. Returns false if a later delivery of the key has been handled. On MySQL it leaves
+     * the watermark to an earlier call of {@link #highestToken}, because a plain read would take the snapshot.
+     */
     public boolean lock(String keyHash, long queue, long token) throws SQLException {
         List<Sql.Row> own = raise(keyHash, queue, token);
         if (sql.isPostgres() && own.get(0).text(1).equals("serializable")) {
             return Math.max(own.get(0).number(0), watermarkAtSerializable(queue)) <= token;
+        }
+        if (!sql.isPostgres()) {
+            String higher = "SELECT 1 FROM tallymq_turn WHERE " + OWN + " AND turn = ? AND token > ? FOR UPDATE";
+            return !sql.exists(higher, group, topic, keyHash, token);
         }
         // FOR UPDATE bypasses an old snapshot. A lock on the watermark would serialize all handlers of the queue.
         String query = "SELECT token, (SELECT token FROM tallymq_turn WHERE " + OWN + " AND turn = ?) "
