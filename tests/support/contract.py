@@ -14,6 +14,7 @@ def statements_of(page: Path) -> dict[str, str]:
 
 
 STATEMENTS = statements_of(PAGE)
+NAMING = statements_of(PAGE.parents[1] / "table-sql.md")
 
 
 def run(connection: psycopg.Connection, name: str, *values: object) -> psycopg.RawCursor:
