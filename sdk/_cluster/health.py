@@ -411,7 +411,11 @@ def _transactions(cluster_view: Survey, health: Health) -> Iterator[Finding]:
     if health.unanswered:
         message = f"About {counted(health.unanswered, 'in-doubt transaction')} had 15 unanswered checks in a row."
         action = "Start a producer of their groups, or decide by hand: `tallymq transaction list --unanswered`."
-        yield Finding("transactions", PROBLEM, "transactions", message, action)
+        yield Finding("transactions", PROBLEM, "transactions", message, f"{action} {_relay_advice('GROUP')}")
+
+
+def _relay_advice(group: str) -> str:
+    return f"If all senders write markers, `tallymq relay DATABASE_URL --group {group}` answers the checks for them."
 
 
 def _transactions_are(count: int) -> str:
@@ -434,7 +438,7 @@ def _silent_producers(cluster_view: Survey) -> Iterator[Finding]:
         message = f"Producer group {group} has answered no checks for {duration}.{others}"
         action = (
             "Start a producer of it that can read its database, or decide by hand: "
-            f"`tallymq transaction list --in-doubt --group {group}`."
+            f"`tallymq transaction list --in-doubt --group {group}`. {_relay_advice(group)}"
         )
         yield Finding("transactions", NOTICE, group, message, action)
 

@@ -85,6 +85,8 @@ def _for_message(message: pb.TracedMessage, search: Search) -> Iterator[Step]:
     if message.state == pb.MESSAGE_STATE_IN_DOUBT:
         reason = f"A running producer of {message.producer_group} must decide it. Ask one now."
         yield step(reason, "transaction check", transaction)
+        reason = f"If {message.producer_group} has no checker, and all its senders write markers, start this one."
+        yield step(reason, "relay DATABASE_URL --group", message.producer_group)
     elif message.state == pb.MESSAGE_STATE_ROLLED_BACK:
         yield step("It will never be delivered. See who rolled it back.", "transaction show", transaction)
     elif message.state == pb.MESSAGE_STATE_HELD:

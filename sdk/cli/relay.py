@@ -88,6 +88,7 @@ relay = _RunByDefault(
     name="run",
     examples=(
         "tallymq relay run postgresql://bank@localhost/bank",
+        "tallymq relay postgresql://bank@localhost/bank --group bank-a",
         "tallymq relay sqlite:///bank.db --listen-http 127.0.0.1:7074",
         "tallymq relay mysql://bank@localhost/bank --table outbox --columns debezium --topic 'outbox.event.{}'",
         "tallymq relay --table events --columns key=order_id,body=data --topic orders",
@@ -98,7 +99,8 @@ relay = _RunByDefault(
 @click.option(
     "--group",
     default="",
-    help="The producer group; its rows in tallymq_outbox are sent too.  [default: one made for this table]",
+    help="The producer group. Its checks are answered from the markers in tallymq_txn, and its rows in tallymq_outbox "
+    "are sent too.  [default: one made for this table]",
 )
 @click.option(
     "--on-rejected",

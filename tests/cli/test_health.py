@@ -385,6 +385,14 @@ def test_stalled_groups_and_a_filling_disk_are_notices_beyond_the_thresholds_of_
     ]
 
 
+def test_a_producer_group_without_a_checker_is_told_of_the_relay() -> None:
+    whole = well()
+    for each in whole.answers:
+        each.report.silent_producers.add(group="shop", duration_ms=301_000)
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert "`tallymq relay DATABASE_URL --group shop`" in finding.action
+
+
 def test_different_handlers_in_a_group_are_a_problem_once_a_deployment_would_have_ended() -> None:
     for names, minutes, severity in (("ab", 10, "notice"), ("ab", 11, "problem"), ("aa", 600, "notice")):
         whole = well()

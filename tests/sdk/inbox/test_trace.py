@@ -63,6 +63,8 @@ def test_a_message_is_found_in_every_state_by_its_key_and_by_its_id(receiver, sh
     assert states(receiver, "k1") == expected
     for identity, state in (expected | {cancelled: "cancelled"}).items():
         assert states(receiver, identity.upper()) == {identity: state}
+    commands = [each.command for each in receiver.admin.trace_message(doubt.id).advice]
+    assert f"tallymq relay DATABASE_URL --group {shop.settings.group}" in commands
     doubt.commit()
     receiver.broker.advance(2 * 3_600)
     assert states(receiver, "k1") == dict.fromkeys((visible, doubt.id, held, delayed), "visible")
