@@ -7,7 +7,8 @@ import shlex
 import subprocess
 import sys
 import urllib.request
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -67,12 +68,15 @@ def cluster(tmp_path_factory):
 @pytest.mark.long
 def test_the_transfer_runs_as_pasted(cluster, tmp_path):
     terminal = Terminal("README.md", cluster, tmp_path)
-    for expected in (1100, 1200):
-        with terminal.running("python transfer.py", stderr=subprocess.STDOUT) as program:
-            assert program.stdout.readline() == f"bank-b has {expected}\n"
-            program.terminate()
-            assert (program.communicate(timeout=120)[0], program.returncode) == ("", 0)
-    assert (balance(tmp_path / "a.db"), balance(tmp_path / "b.db")) == (800, 1200)
+    with terminal.running("python transfer.py", stderr=subprocess.STDOUT) as program:
+        assert program.stdout.readline() == "bank-b has 1100\n"
+        program.terminate()
+        assert (program.communicate(timeout=120)[0], program.returncode) == ("", 0)
+    with ExitStack() as copies:
+        for _ in range(3):
+            copies.enter_context(terminal.running("python transfer.py"))
+        wait_for("three more credits", lambda: balance(tmp_path / "b.db") >= 1400)
+    assert (balance(tmp_path / "a.db"), balance(tmp_path / "b.db")) == (600, 1400)
 
 
 @pytest.mark.needs_curl
@@ -95,6 +99,11 @@ def test_the_tutorial_runs_as_pasted(cluster, tmp_path):
     with terminal.running("python bank_b.py") as receiver:
         assert receiver.stdout.readline() == "bob has 1100\n"
         wait_for("the dead letter", lambda: "no such account" in terminal.run(dead_letters))
+        with ThreadPoolExecutor(3) as threads:
+            list(threads.map(terminal.run, [send.splitlines()[0]] * 3))
+        wait_for("three more credits", lambda: balance(tmp_path / "b.db") >= 1400)
+    # Carol's 100 wait in her dead letter.
+    assert (balance(tmp_path / "a.db"), balance(tmp_path / "b.db")) == (500, 1400)
     assert "transfers" in terminal.run(crash)
     with terminal.running("python bank_a.py wait"):
         wait_for("the rollback", lambda: "transfers" not in terminal.run(crash.splitlines()[-1]))

@@ -21,7 +21,7 @@ class Account(Base):
 
 async def transfer(tally: AsyncTally, sessions: async_sessionmaker[AsyncSession], amount: int) -> None:
     async with sessions.begin() as session:
-        (await session.get_one(Account, "lilei", with_for_update=True)).balance -= amount
+        (await session.get_one(Account, "lilei")).balance = Account.balance - amount  # The database subtracts.
         await tally.publish(session, "transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

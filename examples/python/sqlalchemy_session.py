@@ -21,7 +21,7 @@ class Account(Base):
 
 def transfer(tally: Tally, sessions: sessionmaker[Session], amount: int) -> None:
     with sessions.begin() as session:
-        session.get_one(Account, "lilei", with_for_update=True).balance -= amount
+        session.get_one(Account, "lilei").balance = Account.balance - amount  # The database subtracts.
         tally.publish(session, "transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

@@ -31,7 +31,7 @@ class SendingBank:
 
     def transfer(self, sender: str, receiver: str, amount: int) -> None:
         with self.sessions.begin() as session:
-            session.get_one(Account, sender, with_for_update=True).balance -= amount
+            session.get_one(Account, sender).balance = Account.balance - amount
             self.tally.publish(session, "transfers", {"to": receiver, "amount": amount}, key=receiver)
 
 

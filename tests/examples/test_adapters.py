@@ -1,11 +1,17 @@
 """Each adapter's example runs as its guide says against a real node and database, and passes type checking."""
 
+import asyncio
+import inspect
 import json
 import os
+import runpy
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -15,7 +21,7 @@ from tests.sdk import adapters
 from tests.sdk.adapters import Bank
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, Postgres
-from tests.support.waiting import wait_for
+from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = pytest.mark.long
 EXAMPLES = Path(__file__).resolve().parents[2] / "examples"
@@ -35,6 +41,9 @@ DRIVERS = {
     "aiomysql_pool": "mysql",
 }
 MARKS = {"postgresql": pytest.mark.needs_postgres, "mysql": pytest.mark.needs_mariadb}
+CALLERS = 4
+TRANSFERS = 5
+"""Those of each caller."""
 
 
 @pytest.fixture(scope="module")
@@ -87,13 +96,12 @@ def ran(*command: str, folder: Path, environment: dict[str, str] | None = None) 
     return done.stdout
 
 
-@pytest.mark.parametrize(
-    ("name", "driver"),
-    [
-        pytest.param(name, driver, marks=[MARKS[driver.partition("+")[0]]] if driver != "sqlite" else [], id=name)
-        for name, driver in DRIVERS.items()
-    ],
-)
+def case(name: str, driver: str) -> object:
+    mark = MARKS.get(driver.partition("+")[0])
+    return pytest.param(name, driver, marks=[mark] if mark else [], id=f"{name}-{driver}")
+
+
+@pytest.mark.parametrize(("name", "driver"), [case(name, driver) for name, driver in DRIVERS.items()])
 @pytest.mark.sample(6)
 def test_a_transfer_arrives(
     request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path, name: str, driver: str
@@ -103,6 +111,59 @@ def test_a_transfer_arrives(
     ran(sys.executable, str(EXAMPLES / "python" / f"{name}.py"), cluster.url, bank.url(through), folder=tmp_path)
     found = dict(bank.ask("SELECT id, balance FROM account"))
     assert found == {"lilei": 1_000 if name == "batches" else 900, "hanmeimei": 1_100}
+
+
+class Finished(Exception):
+    """Ends an example's `main`, which would wait for a message that another copy may have handled."""
+
+
+@pytest.mark.parametrize(
+    ("name", "driver"),
+    [
+        *(case(name, driver) for name, driver in DRIVERS.items() if name not in {"batches", "outbox_mode"}),
+        # Unlike a driver's example, these can be given any database.
+        case("sqlalchemy_session", "sqlite"),
+        case("sqlalchemy_session", "mysql+pymysql"),
+        case("sqlalchemy_async", "sqlite+aiosqlite"),
+    ],
+)
+@pytest.mark.sample(3)
+def test_several_callers_at_once_create_and_lose_no_money(
+    request: pytest.FixtureRequest, cluster: Cluster, tmp_path: Path, name: str, driver: str
+) -> None:
+    dialect, _, through = driver.partition("+")
+    bank = bank_of(request, dialect, tmp_path / "bank.db")
+    main = runpy.run_path(str(EXAMPLES / "python" / f"{name}.py"))["main"]
+    transfer = main.__globals__["transfer"]
+    together = threading.Barrier(CALLERS, timeout=DEADLINE_S)
+    total = CALLERS * TRANSFERS
+
+    def finish() -> None:
+        wait_for("all credits", lambda: bank.ask("SELECT COUNT(*) FROM tallymq_inbox") == [(total,)])
+        raise Finished
+
+    def repeat(*arguments: object) -> None:
+        for _ in range(TRANSFERS):
+            together.wait()
+            transfer(*arguments)
+        finish()
+
+    async def repeat_async(*arguments: object) -> None:
+        for _ in range(TRANSFERS):
+            await asyncio.to_thread(together.wait)
+            await transfer(*arguments)
+        await asyncio.to_thread(finish)
+
+    def run_copy() -> None:
+        with pytest.raises(Finished):
+            asyncio.run(main(cluster.url, bank.url(through)))  # A blocking example raises before `run` is called.
+
+    main.__globals__["transfer"] = repeat_async if inspect.iscoroutinefunction(main) else repeat
+    with ThreadPoolExecutor(CALLERS) as threads:
+        for copy in [threads.submit(run_copy) for _ in range(CALLERS)]:
+            copy.result()
+    found = dict(bank.ask("SELECT id, balance FROM account"))
+    assert found == {"lilei": 1_000 - 100 * total, "hanmeimei": 1_000 + 100 * total}
 
 
 def test_every_example_is_run() -> None:
@@ -161,7 +222,9 @@ def test_the_django_project_runs(cluster: Cluster, tmp_path: Path) -> None:
         [*manage, "tallymq_worker"], cwd=project, env={**os.environ, **environment}, stdin=subprocess.DEVNULL
     )
     try:
-        ran(*manage, "transfer", "100", folder=project, environment=environment)
+        with ThreadPoolExecutor(CALLERS) as threads:
+            send = partial(ran, *manage, "transfer", folder=project, environment=environment)
+            list(threads.map(send, ["25"] * CALLERS))
         wanted = [("hanmeimei", 1_100), ("lilei", 900)]
         wait_for("credited", lambda: bank.ask("SELECT owner, balance FROM bank_account ORDER BY owner") == wanted)
         worker.send_signal(signal.SIGTERM)

@@ -5,6 +5,8 @@ import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
@@ -79,9 +81,11 @@ def test_the_example_works_in_a_new_module(locate, cluster, postgres, tmp_path):
     settings = {"TALLYMQ_SERVER": cluster.nodes[0].client_address, "DATABASE_URL": postgres.url}
     with postgres.connect() as db:
         db.execute("DROP TABLE IF EXISTS account; " + (EXAMPLES / "accounts.sql").read_text("utf-8"))
-        run(folder, str(folder / "bank"), "send", "lilei", "hanmeimei", "100", **settings)
+        send = partial(run, folder, str(folder / "bank"), "send", "lilei", "hanmeimei", **settings)
+        with ThreadPoolExecutor(10) as threads:
+            list(threads.map(send, ["10"] * 10))
         with pytest.raises(RuntimeError, match="account_balance_check"):
-            run(folder, str(folder / "bank"), "send", "lilei", "hanmeimei", "5000", **settings)
+            send("5000")
         with subprocess.Popen([folder / "bank", "receive"], env=os.environ | settings) as receiver:
             try:
                 balances = "SELECT balance FROM account ORDER BY id DESC"
