@@ -28,10 +28,15 @@ def build_example() -> str:
 
 def program(main: str, boot: str = BOOT_4) -> list[str]:
     """Return the command of a test program, under a version of Spring Boot."""
+    return command(programs_path(boot), main)
+
+
+def programs_path(boot: str) -> str:
+    """Return the class path of the test programs."""
     install_library()
     target = PROGRAMS / "target" / boot
     _build(PROGRAMS, target / "done", [_INSTALLED], f"-Dboot.version={boot}", "compile")
-    return command(f"{target}/classes:{target}/dependency/*", main)
+    return f"{target}/classes:{target}/dependency/*"
 
 
 def command(classes: str, main: str) -> list[str]:

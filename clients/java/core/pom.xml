@@ -20,6 +20,13 @@
       <artifactId>jspecify</artifactId>
       <version>1.0.1</version>
     </dependency>
+    <!-- Used if the application has it. -->
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.17</version>
+      <optional>true</optional>
+    </dependency>
     <!-- The others are relocated into the jar, so applications do not inherit them. -->
     <dependency>
       <groupId>io.grpc</groupId>
@@ -29,9 +36,15 @@
     </dependency>
     <dependency>
       <groupId>io.grpc</groupId>
-      <artifactId>grpc-protobuf-lite</artifactId>
+      <artifactId>grpc-protobuf</artifactId>
       <version>${grpc.version}</version>
       <optional>true</optional>
+      <exclusions>
+        <exclusion>
+          <groupId>com.google.api.grpc</groupId>
+          <artifactId>proto-google-common-protos</artifactId>
+        </exclusion>
+      </exclusions>
     </dependency>
     <dependency>
       <groupId>io.grpc</groupId>
@@ -39,9 +52,10 @@
       <version>${grpc.version}</version>
       <optional>true</optional>
     </dependency>
+    <!-- The lite runtime needs sun.misc.Unsafe, of which Java 25 warns. -->
     <dependency>
       <groupId>com.google.protobuf</groupId>
-      <artifactId>protobuf-javalite</artifactId>
+      <artifactId>protobuf-java</artifactId>
       <version>${protobuf.version}</version>
       <optional>true</optional>
     </dependency>
@@ -52,10 +66,22 @@
       <optional>true</optional>
     </dependency>
     <dependency>
-      <groupId>net.openhft</groupId>
-      <artifactId>zero-allocation-hashing</artifactId>
-      <version>0.16</version>
+      <groupId>com.dynatrace.hash4j</groupId>
+      <artifactId>hash4j</artifactId>
+      <version>0.31.0</version>
       <optional>true</optional>
+    </dependency>
+    <dependency>
+      <groupId>org.junit.jupiter</groupId>
+      <artifactId>junit-jupiter</artifactId>
+      <version>5.12.2</version>
+      <scope>test</scope>
+    </dependency>
+    <dependency>
+      <groupId>org.assertj</groupId>
+      <artifactId>assertj-core</artifactId>
+      <version>3.27.7</version>
+      <scope>test</scope>
     </dependency>
   </dependencies>
 
@@ -77,7 +103,6 @@
         <version>3.10.3</version>
         <configuration>
           <protocVersion>${protobuf.version}</protocVersion>
-          <liteOnly>true</liteOnly>
           <ignoreProjectDependencies>true</ignoreProjectDependencies>
           <embedSourcesInClassOutputs>false</embedSourcesInClassOutputs>
           <sourceDirectories>
@@ -93,7 +118,6 @@
               <groupId>io.grpc</groupId>
               <artifactId>protoc-gen-grpc-java</artifactId>
               <version>${grpc.version}</version>
-              <options>lite</options>
             </binaryMavenPlugin>
           </binaryMavenPlugins>
         </configuration>
@@ -117,14 +141,16 @@
               <include>com.google.code.gson</include>
               <include>com.google.guava</include>
               <include>com.google.protobuf</include>
-              <include>net.openhft</include>
+              <include>com.dynatrace.hash4j</include>
             </includes>
           </artifactSet>
           <filters>
             <filter>
               <artifact>*:*</artifact>
               <excludes>
-                <!-- Netty then uses the JDK's sockets and TLS. -->
+                <!-- Netty then uses the JDK's sockets and TLS, and does not look for native libraries. -->
+                <exclude>**/netty/channel/epoll/**</exclude>
+                <exclude>**/netty/internal/tcnative/**</exclude>
                 <exclude>META-INF/native*/**</exclude>
                 <exclude>META-INF/services/reactor.*</exclude>
                 <exclude>META-INF/proguard/**</exclude>
@@ -150,8 +176,8 @@
               <shadedPattern>tallymq.shaded.com.google</shadedPattern>
             </relocation>
             <relocation>
-              <pattern>net.openhft</pattern>
-              <shadedPattern>tallymq.shaded.net.openhft</shadedPattern>
+              <pattern>com.dynatrace</pattern>
+              <shadedPattern>tallymq.shaded.com.dynatrace</shadedPattern>
             </relocation>
             <relocation>
               <pattern>tallymq.v1</pattern>

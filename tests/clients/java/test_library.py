@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import statistics
 import subprocess
 import sys
 import zipfile
@@ -24,6 +26,8 @@ from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_java, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
 RUN_S = 180
+GUIDE = toolchains.ROOT / "docs/guides/java.md"
+HOSTS = java.PROGRAMS / "src/main/resources/hosts"
 
 
 @pytest.fixture(scope="module")
@@ -33,8 +37,24 @@ def cluster(tmp_path_factory):
         yield made
 
 
-def assert_junit_passes(boot, classes, cluster, server, **variables):
-    _, *arguments = java.program("org.junit.platform.console.ConsoleLauncher", boot)
+def compile_guide(boot, folder):
+    """Compile GuideTest into a folder, with the examples from the guide's page."""
+    blocks = re.findall(r"```java\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
+
+    def block_with(marker):
+        [block] = [block for block in blocks if marker[1] in block]
+        return block
+
+    template = Path(__file__).with_name("GuideTest.java.in").read_text("utf-8")
+    (folder / "GuideTest.java").write_text(re.sub(r"// guide: (.*)", block_with, template), "utf-8")
+    options = [*(f"-J{option}" for option in toolchains.QUICK_JVM), "-proc:none", "-parameters", "-d", "."]
+    toolchains.run(folder, "javac", *options, "-cp", java.programs_path(boot), "GuideTest.java")
+
+
+def assert_junit_passes(boot, classes, cluster, server, more_classes=None, **variables):
+    path = java.programs_path(boot) + (f":{more_classes}" if more_classes else "")
+    _, *launcher = java.command(path, "org.junit.platform.console.ConsoleLauncher")
+    arguments = [f"-Djdk.net.hosts.file={HOSTS}", *launcher]
     selection = [f"--select-class=tests.{name}Test" for name in classes.split()]
     environment = {
         "TEST_NODES": cluster.addresses,
@@ -55,18 +75,26 @@ def assert_junit_passes(boot, classes, cluster, server, **variables):
         pytest.param(java.BOOT_4, MySql, marks=[pytest.mark.soak, pytest.mark.needs_mysql]),
     ],
 )
-def test_the_situations_and_the_starter(cluster, boot, database):
+def test_the_situations_and_the_starter(cluster, boot, database, tmp_path):
+    classes = "Situations Starter Listener Aspect Pools Faults Mistakes"
+    if boot == java.BOOT_4:
+        # These do not depend on the database. Maven has run the first two under Boot 3.
+        classes += " TestMode Interceptor Sending Tenant"
+    if (boot, database) == (java.BOOT_4, Postgres):
+        classes += " Guide"  # Only once, because its topics have fixed names.
+        compile_guide(boot, tmp_path)
     with database() as server, server.connect() as db, db.cursor() as cursor:
         assert_junit_passes(boot, "Commit", cluster, server)
-        assert_junit_passes(boot, "Situations Starter Listener Pools Faults Mistakes TestMode", cluster, server)
+        assert_junit_passes(boot, classes, cluster, server, more_classes=tmp_path)
         # Python can answer the checks of Java only if both name the database alike.
         stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
         cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")
         assert list(cursor.fetchall()) == [("server {:016x} {:016x}".format(*stamp),)]
         cursor.execute("SELECT CONCAT(consumer_group, ' ', topic) FROM tallymq_pruned")
-        notice = xxhash.xxh3_128_hexdigest(cursor.fetchone()[0].encode())
+        notices = {(xxhash.xxh3_128_hexdigest(pruned.encode()),) for (pruned,) in cursor.fetchall()}
+        assert notices
         cursor.execute("SELECT message_id FROM tallymq_inbox WHERE consumer_group = ''")
-        assert list(cursor.fetchall()) == ([] if database is Postgres else [(notice,)])
+        assert set(cursor.fetchall()) == (set() if database is Postgres else notices)
 
 
 @pytest.mark.soak
@@ -79,6 +107,16 @@ def test_tls_and_tokens(tmp_path):
             "TEST_CERTIFICATES": str(tmp_path / "certs"),
         }
         assert_junit_passes(java.BOOT_4, "Secure", secure, server, **variables)
+
+
+@pytest.mark.soak
+def test_the_circuit_breaker_lets_an_election_pass(tmp_path):
+    with Cluster.create(tmp_path) as three, Postgres() as server:
+        three.start()
+        leader = statistics.mode(three.wait_leaders().values())
+        nodes = sorted(three.nodes, key=lambda node: node.name != leader)
+        pids = ",".join(str(node.process.pid) for node in nodes)
+        assert_junit_passes(java.BOOT_4, "Election", three, server, TEST_PIDS=pids)
 
 
 @pytest.mark.soak
@@ -117,10 +155,13 @@ def test_the_jars_have_only_private_classes_and_describe_each_setting():
     exposed = [name for name in names if name.endswith(".class") or name.startswith("META-INF/services/")]
     assert [name for name in exposed if not name.startswith(("tallymq/", "META-INF/services/tallymq.shaded."))] == []
     assert [name for name in exposed if name.startswith("tallymq/v1/")] == []
+    # Java 25 warns if Netty looks for native libraries, or if protobuf's lite runtime uses sun.misc.Unsafe.
+    assert [name for name in exposed if "/channel/epoll/" in name or "/internal/tcnative/" in name] == []
+    assert "tallymq/shaded/com/google/protobuf/GeneratedMessage.class" in exposed
 
     metadata = java.LIBRARY / "starter/target/classes/META-INF/spring-configuration-metadata.json"
     settings = json.loads(metadata.read_text("utf-8"))["properties"]
-    guide = (toolchains.ROOT / "docs/guides/java.md").read_text("utf-8")
+    guide = GUIDE.read_text("utf-8")
     assert settings
     for setting in settings:
         assert setting.get("description"), setting

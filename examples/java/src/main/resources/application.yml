@@ -6,6 +6,7 @@ bank.topic: transfers
 
 tallymq:
   create-tables: true
+  circuit-breaker: true
   topics:
     - name: ${bank.topic}
       order: key

@@ -1,5 +1,7 @@
 package tallymq;
 
+import java.util.Collection;
+
 /**
  * Publishes messages in the current thread's database transaction. Spring Boot provides a bean of this type, and other
  * programs build a {@link TallyClient}. Both are thread-safe. A unit test can use {@code Tally tally = list::add}.
@@ -23,5 +25,24 @@ public interface Tally {
     /** Publishes a message with a key; see {@link #publish(Message)} and {@link Message#of}. */
     default void publish(String topic, String key, Object payload) {
         publish(Message.of(topic, payload).withKey(key));
+    }
+
+    /**
+     * Publishes messages in their order, as {@link #publish(Message)} does. It flushes JPA once, and calls the broker
+     * once for every 1,000 messages or 3 MiB.
+     */
+    default void publishAll(Collection<Message> messages) {
+        messages.forEach(this::publish);
+    }
+
+    /**
+     * Sends a message at once, and waits until the broker has stored it. It takes no part in any transaction, so a
+     * rollback does not take it back, and a listener sends it again with each attempt. On a lambda, this method calls
+     * {@link #publish(Message)}.
+     *
+     * @throws TallyException if the broker has not confirmed the message. After an outage, it may have been stored.
+     */
+    default void sendWithoutTransaction(Message message) {
+        publish(message);
     }
 }

@@ -5,6 +5,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.List;
 import java.util.function.Supplier;
 import javax.net.ssl.KeyManagerFactory;
@@ -71,8 +72,28 @@ public final class TallyClient implements Tally, AutoCloseable {
 
     @Override
     public void publish(Message message) {
+        publishing(() -> List.of(message));
+    }
+
+    @Override
+    public void publish(String topic, String key, Object payload) {
+        publishing(() -> List.of(Message.of(topic, payload).withKey(key)));
+    }
+
+    @Override
+    public void publishAll(Collection<Message> messages) {
+        publishing(() -> List.copyOf(messages));
+    }
+
+    @Override
+    public void sendWithoutTransaction(Message message) {
+        engine.send(Encoded.of(message, json));
+    }
+
+    /** The messages are built inside the publish, so that a null argument also rules out the commit. */
+    private void publishing(Supplier<List<Message>> messages) {
         Transaction transaction = transactions.current();
-        transaction.publishing(() -> engine.publish(transaction, Encoded.of(message, json)));
+        transaction.publishing(() -> engine.publish(transaction, Encoded.all(messages.get(), json)));
     }
 
     /**
@@ -82,7 +103,16 @@ public final class TallyClient implements Tally, AutoCloseable {
      * @throws TallyException if the topic, a table or a grant is missing, or the group has a handler of the topic
      */
     public void listen(Subscription subscription, Handler handler) {
-        engine.listen(new Listener(subscription.options(service), (delivery, work) -> transactions.run(work), handler));
+        var handling = new Listener.InTransaction((delivery, work) -> transactions.run(work), handler);
+        engine.listen(new Listener(subscription.options(service), handling, List.of()));
+    }
+
+    /**
+     * Like {@link #listen}, for work outside the database, such as mail. The handler holds no connection and has no
+     * inbox row, so it gets each message at least once.
+     */
+    public void listenWithoutTransaction(Subscription subscription, PlainHandler handler) {
+        engine.listen(new Listener(subscription.options(service), new Listener.Plain(handler), List.of()));
     }
 
     /** Gives back unhandled messages, waits for running handlers, and sends the last decisions. The pool stays open. */
@@ -110,6 +140,17 @@ public final class TallyClient implements Tally, AutoCloseable {
         void handle(Connection connection, Delivery delivery) throws Exception;
     }
 
+    /** Handles messages without a transaction. */
+    @FunctionalInterface
+    public interface PlainHandler {
+        /**
+         * Handles a message, which may have been handled before.
+         *
+         * @throws Exception to retry; see {@link RejectException} and {@link RetryLaterException}
+         */
+        void handle(Delivery delivery) throws Exception;
+    }
+
     /** Encodes payloads, as Jackson's {@code writeValueAsBytes} does. */
     @FunctionalInterface
     public interface JsonWriter {
@@ -130,6 +171,7 @@ public final class TallyClient implements Tally, AutoCloseable {
         private Duration shutdownTimeout = Duration.ofSeconds(20);
         private @Nullable Duration keepInbox;
         private boolean relay;
+        private boolean circuitBreaker;
         private boolean createTables;
         private boolean failFast = true;
         private JsonWriter json = payload -> {
@@ -168,6 +210,15 @@ public final class TallyClient implements Tally, AutoCloseable {
         /** Sets how long a call to the broker may take, with its retries. The default is 15 seconds. */
         public Builder timeout(Duration timeout) {
             this.timeout = timeout;
+            return this;
+        }
+
+        /**
+         * Sets whether, once the broker is known to be down, one publish at a time finds out whether it is back while
+         * the others fail at once. By default each waits for the timeout, and holds its connection meanwhile.
+         */
+        public Builder circuitBreaker(boolean circuitBreaker) {
+            this.circuitBreaker = circuitBreaker;
             return this;
         }
 
@@ -222,7 +273,7 @@ public final class TallyClient implements Tally, AutoCloseable {
         public TallyClient build() {
             var settings = new Settings(
                     service,
-                    new Settings.Cluster(nodes, tls, token, timeout),
+                    new Settings.Cluster(nodes, tls, token, timeout, circuitBreaker),
                     new Settings.Startup(createTables, List.copyOf(topics), failFast),
                     relay,
                     checkAfter,

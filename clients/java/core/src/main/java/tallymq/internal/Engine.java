@@ -1,6 +1,7 @@
 package tallymq.internal;
 
 import java.sql.SQLException;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutorService;
 import javax.sql.DataSource;
@@ -19,6 +20,7 @@ import tallymq.internal.sending.Sender;
 import tallymq.internal.tables.Database;
 import tallymq.internal.tables.RelayTable;
 import tallymq.internal.tables.Schema;
+import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
 
 /** A client without its source of transactions, which {@link tallymq.TallyClient} or the starter adds. */
@@ -34,6 +36,7 @@ public final class Engine implements AutoCloseable {
     /** Verifies the database and the broker, and starts to answer checks. */
     public static Engine start(Settings settings, DataSource pool) {
         var database = new Database(pool);
+        database.update(Sql::mark); // If a filter of the pool refuses savepoints, the start fails, not each message.
         if (settings.startup().createTables()) {
             database.update(sql -> new Schema(sql).create());
         }
@@ -62,15 +65,19 @@ public final class Engine implements AutoCloseable {
         }
     }
 
-    public void publish(Transaction transaction, Encoded message) {
-        if (!acceptsMessages) {
-            throw new TallyException("The client is closed, so the message is not sent.");
-        }
+    public void publish(Transaction transaction, List<Encoded> messages) {
+        requireOpen();
         try {
-            sender.publish(transaction, message);
+            sender.publish(transaction, messages);
         } catch (SQLException error) {
             throw SqlErrors.explain(error);
         }
+    }
+
+    /** Sends a message without a transaction. */
+    public void send(Encoded message) {
+        requireOpen();
+        sender.send(message);
     }
 
     public synchronized void listen(Listener listener) {
@@ -104,6 +111,12 @@ public final class Engine implements AutoCloseable {
         broker.close();
         if (wasInterrupted) {
             Thread.currentThread().interrupt();
+        }
+    }
+
+    private void requireOpen() {
+        if (!acceptsMessages) {
+            throw new TallyException("The client is closed, so the message is not sent.");
         }
     }
 

@@ -24,6 +24,7 @@ record ListenerMethod(
         List<Type> parameters,
         Listener.Options options,
         TransactionDefinition definition,
+        boolean isTransactional,
         boolean allowsNewTransactions) {
     /** Not a synchronization, because Spring suspends those before it begins another transaction. */
     private static final ThreadLocal<ListenerMethod> RUNNING = new ThreadLocal<>();
@@ -41,16 +42,24 @@ record ListenerMethod(
     void invoke(Delivery delivery, Json json) throws Exception {
         Object[] arguments =
                 parameters.stream().map(type -> argument(type, delivery, json)).toArray();
-        if (TransactionSynchronizationManager.isSynchronizationActive()) {
-            TransactionSynchronizationManager.registerSynchronization(new Committing());
+        if (!isTransactional || OpenTransaction.find(OpenTransaction.class).isEmpty()) {
+            call(arguments);
+            return;
         }
+        TransactionSynchronizationManager.registerSynchronization(new Committing());
         RUNNING.set(this);
+        try {
+            Tries.run(method, () -> call(arguments));
+        } finally {
+            RUNNING.remove();
+        }
+    }
+
+    private void call(Object[] arguments) throws Exception {
         try {
             method.invoke(bean, arguments);
         } catch (InvocationTargetException wrapper) {
             ReflectionUtils.rethrowException(wrapper.getTargetException());
-        } finally {
-            RUNNING.remove();
         }
     }
 

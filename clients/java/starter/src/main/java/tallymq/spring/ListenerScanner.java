@@ -24,6 +24,7 @@ import org.springframework.transaction.support.DefaultTransactionDefinition;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
+import tallymq.ListenerInterceptor;
 import tallymq.Message;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Require;
@@ -45,6 +46,13 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         return List.copyOf(found.values());
     }
 
+    /** Returns the interceptors from the outermost. */
+    List<ListenerInterceptor> interceptors() {
+        return context.getBeanProvider(ListenerInterceptor.class)
+                .orderedStream()
+                .toList();
+    }
+
     private ListenerMethod describe(Object bean, Class<?> type, Method method) {
         TallyListener annotation =
                 Objects.requireNonNull(AnnotatedElementUtils.findMergedAnnotation(method, TallyListener.class));
@@ -64,13 +72,18 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         parameters.forEach(parameter -> requireReadable(method, parameter));
         Method invocable = AopUtils.selectInvocableMethod(method, bean.getClass());
         ReflectionUtils.makeAccessible(invocable);
-        TransactionDefinition definition = definition(type, method);
+        TransactionDefinition definition = TransactionDefinition.withDefaults();
+        if (annotation.transactional()) {
+            definition = definition(type, method);
+            Tries.watch(bean, type, method);
+        }
         return new ListenerMethod(
                 bean,
                 invocable,
                 parameters,
                 options(annotation, definition),
                 definition,
+                annotation.transactional(),
                 annotation.allowNewTransactions());
     }
 

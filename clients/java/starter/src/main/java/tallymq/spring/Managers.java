@@ -6,21 +6,30 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.BeanFactoryUtils;
 import org.springframework.beans.factory.config.NamedBeanHolder;
 import org.springframework.context.ApplicationContext;
+import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionDefinition;
 import org.springframework.transaction.TransactionManager;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.TransactionSystemException;
+import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.AbstractPlatformTransactionManager;
 import org.springframework.util.ClassUtils;
 import tallymq.TallyException;
+import tallymq.internal.common.Causes;
 
 /** Finds and uses the application's transaction manager. */
 final class Managers {
     private static final boolean HAS_JPA =
             ClassUtils.isPresent("org.springframework.orm.jpa.JpaTransactionManager", null)
                     && ClassUtils.isPresent("jakarta.persistence.EntityManager", null);
+
+    private static final String ROLLBACK_ONLY = "The listener has returned, but its transaction was marked "
+            + "rollback-only, as when it catches an exception from a @Transactional method. Its changes and messages "
+            + "have rolled back. To answer a refusal, add noRollbackFor to that method's @Transactional and throw "
+            + "before it writes, or let the method return the refusal.";
 
     interface Work {
         void run() throws Exception;
@@ -68,13 +77,18 @@ final class Managers {
         return HAS_JPA && manager instanceof JpaTransactionManager;
     }
 
-    /** Returns whether a JPA provider's callbacks, or another execution listener, can follow the library's listener. */
-    static boolean hasLateCallbacks(TransactionManager manager) {
+    /** Returns whether Hibernate asks the application for the tenant when a transaction begins. */
+    static boolean resolvesTenants(TransactionManager manager) {
         return isJpa(manager)
-                || ((AbstractPlatformTransactionManager) manager)
-                                .getTransactionExecutionListeners()
-                                .size()
-                        > 1;
+                && Jpa.factoryOf(manager).getProperties().containsKey("hibernate.tenant_identifier_resolver");
+    }
+
+    /** Returns whether the manager has an execution listener besides the library's, which may run after that one. */
+    static boolean hasOtherListeners(TransactionManager manager) {
+        return ((AbstractPlatformTransactionManager) manager)
+                        .getTransactionExecutionListeners()
+                        .size()
+                > 1;
     }
 
     /** Unlike {@code @Transactional}, it also rolls back for a checked exception. */
@@ -90,6 +104,13 @@ final class Managers {
             }
             throw error;
         }
-        manager.commit(status);
+        try {
+            manager.commit(status);
+        } catch (UnexpectedRollbackException error) {
+            throw new UnexpectedRollbackException(ROLLBACK_ONLY, error);
+        } catch (TransactionSystemException | DataAccessException error) {
+            // JPA wraps the failure of the library's last check, which says more than its wrapper.
+            throw Causes.of(error, TallyException.class).findFirst().orElseThrow(() -> error);
+        }
     }
 }

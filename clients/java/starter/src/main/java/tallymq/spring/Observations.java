@@ -4,7 +4,8 @@ import io.micrometer.observation.Observation;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.observation.transport.ReceiverContext;
 import io.micrometer.observation.transport.SenderContext;
-import java.util.concurrent.atomic.AtomicReference;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.function.Consumer;
 import tallymq.Delivery;
 import tallymq.Message;
@@ -12,14 +13,33 @@ import tallymq.internal.common.Listener;
 
 /** The observations {@code tallymq.publish} and {@code tallymq.listener}. A trace travels in the message's headers. */
 record Observations(ObservationRegistry registry) {
-    void publish(Message message, Consumer<Message> send) {
-        var traced = new AtomicReference<>(message);
-        var context = new SenderContext<Message>(
-                (carrier, name, value) -> traced.updateAndGet(each -> each.withHeader(name, value)));
+    /** Gives each message an observation, which lasts as long as the call that sends them all. */
+    void publish(List<Message> messages, Consumer<List<Message>> send) {
+        var observations = new ArrayList<Observation>();
+        var traced = new ArrayList<>(messages);
+        try {
+            for (int index = 0; index < traced.size(); index++) {
+                observations.add(sending(traced, index).start());
+            }
+            Observation current = observations.isEmpty() ? Observation.NOOP : observations.get(0);
+            try (Observation.Scope scope = current.openScope()) {
+                send.accept(traced);
+            }
+        } catch (RuntimeException | Error error) {
+            observations.forEach(each -> each.error(error));
+            throw error;
+        } finally {
+            observations.forEach(Observation::stop);
+        }
+    }
+
+    /** Returns an observation whose start adds the trace's headers to a message of the list. */
+    private Observation sending(List<Message> messages, int index) {
+        Message message = messages.get(index);
+        var context = new SenderContext<Message>((carrier, name, value) ->
+                messages.set(index, messages.get(index).withHeader(name, value)));
         context.setCarrier(message);
-        create("tallymq.publish", context, message.topic())
-                .contextualName("send " + message.topic())
-                .observe(() -> send.accept(traced.get()));
+        return create("tallymq.publish", context, message.topic()).contextualName("send " + message.topic());
     }
 
     Observation handling(Listener.Options options, Delivery delivery) {

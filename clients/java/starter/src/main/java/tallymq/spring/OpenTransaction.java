@@ -12,6 +12,7 @@ import org.jspecify.annotations.Nullable;
 import org.springframework.core.PriorityOrdered;
 import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.jdbc.datasource.ConnectionHolder;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionException;
 import org.springframework.transaction.TransactionExecution;
@@ -94,10 +95,14 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
     Transaction forListener(DataSource pool) {
         isListener = true;
         Transaction own = on(pool);
-        if (Managers.hasLateCallbacks(manager)) {
-            own.doubtCommit();
-        }
+        own.setCommitInDoubt(Managers.isJpa(manager) || Managers.hasOtherListeners(manager));
         return own;
+    }
+
+    /** Sets a savepoint, to which the listener can return before it is called again. */
+    Checkpoint checkpoint() throws SQLException {
+        DataSource pool = Managers.poolOf(manager);
+        return new Checkpoint(manager, status, on(pool), DataSourceUtils.getConnection(pool));
     }
 
     /** Writes the pending changes of entities, because a key's order needs the row's lock before the prepare. */
@@ -115,17 +120,34 @@ final class OpenTransaction implements TransactionSynchronization, PriorityOrder
         if (!committing.equals(status)) {
             return;
         }
-        try {
-            if (isListener && Managers.isJpa(manager)) {
+        beforeCommit(() -> {
+            boolean isJpaListener = isListener && Managers.isJpa(manager);
+            if (isJpaListener) {
                 flushBeforeLastCheck();
             }
             isCommitting = true;
             if (refusal != null) {
                 throw new TallyException("The transaction rolls back, because a publish in it was refused.", refusal);
             }
-            if (transaction != null) {
+            if (transaction != null && !(isJpaListener && confirmsInProvider(transaction))) {
                 transaction.confirm();
             }
+        });
+    }
+
+    /** With nothing between the check and COMMIT, no second transaction has to look for the inbox row. */
+    private boolean confirmsInProvider(Transaction own) {
+        Runnable lastCheck = () -> {
+            beforeCommit(own::confirm);
+            own.setCommitInDoubt(false);
+        };
+        return !Managers.hasOtherListeners(manager) && Jpa.runLast(manager, lastCheck);
+    }
+
+    /** Runs a step whose failure makes the caller roll back. */
+    private void beforeCommit(Runnable step) {
+        try {
+            step.run();
         } catch (RuntimeException | Error error) {
             if (transaction != null) {
                 transaction.beforeRollback();

@@ -1,12 +1,8 @@
 package tallymq.spring;
 
 import java.sql.SQLException;
-import java.util.Objects;
-import org.springframework.orm.jpa.EntityManagerHolder;
-import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronization;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
 import tallymq.internal.common.Transaction;
 import tallymq.internal.tables.SqlErrors;
 
@@ -42,10 +38,7 @@ final class RollbackWatch implements TransactionSynchronization {
         }
         transaction.beforeRollback();
         if (Managers.isJpa(manager)) {
-            Object factory = Objects.requireNonNull(((JpaTransactionManager) manager).getEntityManagerFactory());
-            if (TransactionSynchronizationManager.getResource(factory) instanceof EntityManagerHolder holder) {
-                holder.getEntityManager().getTransaction().rollback();
-            }
+            Jpa.current(manager).ifPresent(entities -> entities.getTransaction().rollback());
             return;
         }
         try {

@@ -1,6 +1,5 @@
 package tallymq.spring;
 
-import java.util.concurrent.atomic.AtomicReference;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
@@ -10,12 +9,17 @@ import org.springframework.boot.context.properties.EnableConfigurationProperties
 import org.springframework.boot.sql.init.dependency.DependsOnDatabaseInitialization;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Bean;
+import org.springframework.context.annotation.Condition;
+import org.springframework.context.annotation.ConditionContext;
+import org.springframework.context.annotation.Conditional;
 import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
+import org.springframework.core.type.AnnotatedTypeMetadata;
 import tallymq.Tally;
 
 /** Provides the {@link tallymq.Tally} bean, and runs the listeners. It is public so that it can be excluded. */
 @AutoConfiguration
+@Conditional(TallyAutoConfiguration.IsEnabled.class)
 public final class TallyAutoConfiguration {
     TallyAutoConfiguration() {}
 
@@ -36,18 +40,17 @@ public final class TallyAutoConfiguration {
             return new TallyRuntime(properties, context);
         }
 
-        /** It finds the runtime late, so that an entity listener can depend on this bean without a cycle. */
         @Bean
         Tally tally(ObjectProvider<TallyRuntime> provider) {
-            var found = new AtomicReference<TallyRuntime>();
-            return message -> {
-                TallyRuntime runtime = found.get();
-                if (runtime == null) {
-                    runtime = provider.getObject();
-                    found.set(runtime);
-                }
-                runtime.publish(message);
-            };
+            return new SpringTally(provider);
+        }
+    }
+
+    /** Unlike ConditionalOnProperty, it fails on a misspelled value. */
+    static final class IsEnabled implements Condition {
+        @Override
+        public boolean matches(ConditionContext context, AnnotatedTypeMetadata metadata) {
+            return context.getEnvironment().getProperty("tallymq.enabled", Boolean.class, true);
         }
     }
 }

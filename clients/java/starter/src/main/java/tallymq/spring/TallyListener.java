@@ -13,7 +13,8 @@ import java.lang.annotation.Target;
  *
  * <p>The method returns void, and takes the payload, a {@link tallymq.Delivery}, or both. A {@code byte[]} or
  * {@code String} gets the body as it is, and any other type is read from JSON. An optional {@code @Transactional} sets
- * the isolation level and the timeout. Text attributes may contain property placeholders.
+ * the isolation level and the timeout. Code that must surround the transaction belongs in a
+ * {@link tallymq.ListenerInterceptor}. Text attributes may contain property placeholders.
  *
  * <pre>
  * &#64;TallyListener(topic = "transfers", concurrency = 8)
@@ -46,4 +47,10 @@ public @interface TallyListener {
      * They commit without the inbox row, so their work must be safe to repeat, as an audit log is.
      */
     boolean allowNewTransactions() default false;
+
+    /**
+     * With false, the method runs without a transaction and without an inbox row, as suits mail and caches. It holds no
+     * connection, and gets each message at least once. A {@code @Transactional} then has its usual meaning.
+     */
+    boolean transactional() default true;
 }

@@ -13,6 +13,7 @@ import tallymq.internal.common.Settings;
 /**
  * The settings under {@code tallymq}. The build turns these comments into the metadata for IDEs.
  *
+ * @param enabled Whether the starter is on. Without it, there is no Tally bean and no listener runs.
  * @param service Producer group and default consumer group, shared by all processes on this database. Defaults to
  *     spring.application.name.
  * @param nodes The host:port of each node, gateway or load balancer.
@@ -23,12 +24,15 @@ import tallymq.internal.common.Settings;
  * @param failFast Whether the start waits for the broker, and fails on its errors.
  * @param transactionManager Bean name of the transaction manager, if there are several.
  * @param timeout How long a call to the broker may take, with its retries.
+ * @param circuitBreaker Whether, once the broker is known to be down, one publish at a time waits for it while the
+ *     others fail at once.
  * @param checkAfter Time from a publish to the broker's first check.
  * @param shutdownTimeout How long a shutdown waits for running listeners, and for committed messages to be sent.
  * @param keepInbox Age at which inbox rows are pruned. By default they are kept for ever.
  */
 @ConfigurationProperties(prefix = "tallymq", ignoreUnknownFields = false)
 record TallyProperties(
+        @DefaultValue("true") boolean enabled,
         @Nullable String service,
         @DefaultValue("127.0.0.1:7070") List<String> nodes,
         @Nullable String token,
@@ -39,6 +43,7 @@ record TallyProperties(
         @DefaultValue("true") boolean failFast,
         @Nullable String transactionManager,
         @DefaultValue("15s") Duration timeout,
+        boolean circuitBreaker,
         @DefaultValue("6s") Duration checkAfter,
         @DefaultValue("20s") Duration shutdownTimeout,
         @Nullable Duration keepInbox,
@@ -72,6 +77,7 @@ record TallyProperties(
     /**
      * The defaults of all listeners.
      *
+     * @param enabled Whether the listeners run in this process.
      * @param concurrency How many messages each listener handles at once.
      * @param lease How long the messages of a dead process wait for redelivery.
      * @param maxAttempts Attempts before a message becomes a dead letter. 0 keeps the broker's value, initially 16.
@@ -79,6 +85,7 @@ record TallyProperties(
      * @param maxBackoff Longest pause between attempts. 0 keeps the broker's value, initially 5m.
      */
     record ListenerDefaults(
+            @DefaultValue("true") boolean enabled,
             @DefaultValue("4") int concurrency,
             @DefaultValue("30s") Duration lease,
             int maxAttempts,
@@ -89,7 +96,8 @@ record TallyProperties(
         String name = service != null ? service : context.getEnvironment().getProperty("spring.application.name", "");
         Require.that(!name.isEmpty(), "set tallymq.service or spring.application.name");
         String secret = token == null ? "" : token;
-        var cluster = new Settings.Cluster(nodes, tls(context), secret.isEmpty() ? null : () -> secret, timeout);
+        var cluster = new Settings.Cluster(
+                nodes, tls(context), secret.isEmpty() ? null : () -> secret, timeout, circuitBreaker);
         List<Settings.Topic> declared = topics.stream()
                 .map(topic ->
                         new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention()))

@@ -1,16 +1,22 @@
 package tallymq.spring;
 
 import io.micrometer.observation.ObservationRegistry;
+import java.lang.System.Logger.Level;
+import java.util.List;
 import java.util.Map;
+import java.util.function.Supplier;
 import javax.sql.DataSource;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.SmartLifecycle;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import tallymq.ListenerInterceptor;
 import tallymq.Message;
+import tallymq.TallyException;
 import tallymq.internal.Engine;
 import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Listener;
+import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 
 /** Joins the engine to an application context. Listeners start after the other beans, and stop before them. */
@@ -40,10 +46,16 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         engine = Engine.start(settings, pool);
     }
 
-    void publish(Message message) {
+    /** The messages are built inside the publish, so that a null argument also rules out the commit. */
+    void publish(Supplier<List<Message>> messages) {
         OpenTransaction.current().publish(pool, transaction -> {
-            observations.publish(message, traced -> engine.publish(transaction, Encoded.of(traced, json.writer())));
+            observations.publish(
+                    messages.get(), traced -> engine.publish(transaction, Encoded.all(traced, json.writer())));
         });
+    }
+
+    void send(Message message) {
+        observations.publish(List.of(message), traced -> engine.send(Encoded.of(traced.get(0), json.writer())));
     }
 
     Map<String, String> problems() {
@@ -52,24 +64,54 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
 
     @Override
     public void start() {
-        for (ListenerMethod method : new ListenerScanner(context, properties, settings.service()).scan()) {
-            Listener.Transactions transactions = (delivery, work) -> observations
+        if (properties.listener().enabled()) {
+            startListeners();
+        } else {
+            Problems.LOG.log(Level.INFO, "The listeners do not run, because tallymq.listener.enabled is false.");
+        }
+        running = true;
+    }
+
+    private void startListeners() {
+        var scanner = new ListenerScanner(context, properties, settings.service());
+        List<ListenerMethod> methods = scanner.scan();
+        List<ListenerInterceptor> interceptors = scanner.interceptors();
+        if (methods.stream().anyMatch(ListenerMethod::isTransactional)) {
+            new Tenancy(context, manager).warn(!interceptors.isEmpty(), settings.keepInbox() != null);
+        }
+        for (ListenerMethod method : methods) {
+            Listener.Handling handling = method.isTransactional() ? inTransaction(method) : plain(method);
+            engine.listen(new Listener(method.options(), handling, interceptors));
+        }
+    }
+
+    private Listener.Handling plain(ListenerMethod method) {
+        return new Listener.Plain(delivery ->
+                observations.handling(method.options(), delivery).observeChecked(() -> method.invoke(delivery, json)));
+    }
+
+    private Listener.Handling inTransaction(ListenerMethod method) {
+        Listener.Transactions transactions = (delivery, work) -> {
+            if (TransactionSynchronizationManager.hasResource(pool)) {
+                throw new TallyException("An interceptor holds a transaction or its connection, so the listener "
+                        + "cannot begin its own. End that transaction before proceed().");
+            }
+            observations
                     .handling(method.options(), delivery)
                     .observeChecked(() -> Managers.run(
                             manager,
                             method.definition(),
                             () -> work.run(OpenTransaction.current().forListener(pool))));
-            engine.listen(new Listener(method.options(), transactions, (connection, delivery) -> {
-                ConnectionSwap.install(pool, connection);
-                var watch = new RollbackWatch(manager, OpenTransaction.current().on(pool));
-                try {
-                    method.invoke(delivery, json);
-                } finally {
-                    TransactionSynchronizationManager.registerSynchronization(watch);
-                }
-            }));
-        }
-        running = true;
+        };
+        return new Listener.InTransaction(transactions, (connection, delivery) -> {
+            ConnectionSwap.install(pool, connection);
+            var watch = new RollbackWatch(manager, OpenTransaction.current().on(pool));
+            try {
+                method.invoke(delivery, json);
+            } finally {
+                TransactionSynchronizationManager.registerSynchronization(watch);
+            }
+        });
     }
 
     @Override

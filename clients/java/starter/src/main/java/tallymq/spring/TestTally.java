@@ -2,12 +2,14 @@ package tallymq.spring;
 
 import java.lang.System.Logger.Level;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Queue;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentLinkedQueue;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -26,6 +28,7 @@ import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Require;
+import tallymq.internal.receiving.Interception;
 
 /**
  * The {@link Tally} bean of tests, which needs no broker, no tables and no particular database. Set
@@ -57,18 +60,23 @@ public final class TestTally implements Tally {
 
     @Override
     public void publish(Message message) {
-        if (!hasManager()) {
-            encode(message);
-            committed.add(message);
-            return;
-        }
-        OpenTransaction.current().publish(Managers.poolOf(manager()), transaction -> {
-            encode(message);
-            OpenTransaction.find(Pending.class)
-                    .orElseGet(this::register)
-                    .messages
-                    .add(message);
-        });
+        publishing(() -> List.of(message));
+    }
+
+    @Override
+    public void publish(String topic, String key, Object payload) {
+        publishing(() -> List.of(Message.of(topic, payload).withKey(key)));
+    }
+
+    @Override
+    public void publishAll(Collection<Message> messages) {
+        publishing(() -> List.copyOf(messages));
+    }
+
+    @Override
+    public void sendWithoutTransaction(Message message) {
+        encode(message);
+        committed.add(message);
     }
 
     /** Returns the messages of committed transactions, and then those of this thread's open transaction. */
@@ -85,8 +93,9 @@ public final class TestTally implements Tally {
     }
 
     /**
-     * Encodes a message and calls its listeners on this thread, each in a new transaction or else in the test's own.
-     * It throws what a listener throws, and wraps a checked exception in an UndeclaredThrowableException.
+     * Encodes a message and calls its listeners on this thread, inside the interceptors. Each runs in a new transaction
+     * or else in the test's own. It throws what a listener throws, and wraps a checked exception in an
+     * UndeclaredThrowableException.
      *
      * @throws IllegalArgumentException if no listener takes the message's topic and tag
      */
@@ -95,23 +104,45 @@ public final class TestTally implements Tally {
         String id = UUID.randomUUID().toString().replace("-", "");
         var delivery =
                 new Delivered(id, message.topic(), message.key(), message.tag(), encoded.headers(), encoded.body(), 1);
-        List<ListenerMethod> listeners = new ListenerScanner(context, properties, "test")
-                .scan().stream()
-                        .filter(listener -> takes(listener.options(), message))
-                        .toList();
+        var scanner = new ListenerScanner(context, properties, "test");
+        List<ListenerMethod> listeners = scanner.scan().stream()
+                .filter(listener -> takes(listener.options(), message))
+                .toList();
         Require.that(!listeners.isEmpty(), "no listener takes " + message);
         try {
             for (ListenerMethod listener : listeners) {
-                Managers.Work work = () -> listener.invoke(delivery, Json.of(context));
-                if (hasManager()) {
-                    Managers.run(manager(), listener.definition(), work);
-                } else {
-                    work.run();
-                }
+                Interception.run(scanner.interceptors(), delivery, () -> call(listener, delivery));
             }
         } catch (Exception error) {
             ReflectionUtils.rethrowRuntimeException(error);
         }
+    }
+
+    private void call(ListenerMethod listener, Delivery delivery) throws Exception {
+        if (!listener.isTransactional() || !hasManager()) {
+            listener.invoke(delivery, Json.of(context));
+            return;
+        }
+        Managers.run(manager(), listener.definition(), () -> {
+            pending(); // A callback that the listener's first publish added would keep an aspect from repeating it.
+            listener.invoke(delivery, Json.of(context));
+        });
+    }
+
+    private void publishing(Supplier<List<Message>> messages) {
+        if (!hasManager()) {
+            committed.addAll(validated(messages.get()));
+            return;
+        }
+        OpenTransaction.current()
+                .publish(
+                        Managers.poolOf(manager()),
+                        transaction -> pending().messages.addAll(validated(messages.get())));
+    }
+
+    private List<Message> validated(List<Message> messages) {
+        messages.forEach(this::encode);
+        return messages;
     }
 
     private Encoded encode(Message message) {
@@ -129,6 +160,10 @@ public final class TestTally implements Tally {
 
     private PlatformTransactionManager manager() {
         return Managers.find(context, properties.transactionManager()).getBeanInstance();
+    }
+
+    private Pending pending() {
+        return OpenTransaction.find(Pending.class).orElseGet(this::register);
     }
 
     private Pending register() {

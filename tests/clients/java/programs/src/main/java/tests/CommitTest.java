@@ -7,6 +7,7 @@ import static org.assertj.core.api.Assertions.catchThrowable;
 import com.zaxxer.hikari.HikariDataSource;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.transaction.Synchronization;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
@@ -15,8 +16,8 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.logging.Logger;
 import org.hibernate.Session;
+import org.hibernate.Transaction;
 import org.hibernate.jdbc.Work;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
@@ -26,6 +27,7 @@ import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.orm.jpa.EntityManagerFactoryUtils;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.ConfigurableTransactionManager;
 import org.springframework.transaction.TransactionExecution;
@@ -81,6 +83,32 @@ class CommitTest {
         start("jpa");
         assertAppliedOnce(connection ->
                 Situations.before(() -> persist(app.name, this::catchError)).run());
+    }
+
+    @Test
+    void aCallbackInHibernatesCommitCatchesAnError() throws Exception {
+        start("jpa");
+        assertAppliedOnce(connection -> {
+            write(connection);
+            inHibernatesCommit(this::catchError);
+        });
+    }
+
+    @Test
+    void aCallbackInHibernatesCommitEndsTheTransaction() throws Exception {
+        start("jpa");
+        assertDeadLetter(0, connection -> inHibernatesCommit(() -> {
+            app.db.execute("ROLLBACK");
+            app.db.update("INSERT INTO note VALUES (?)", app.name);
+        }));
+    }
+
+    /** Hibernate then rolls back in place of the commit, without an exception and without its callbacks. */
+    @Test
+    void theLastFlushMarksHibernatesTransactionRollbackOnly() throws Exception {
+        start("jpa");
+        Runnable mark = () -> hibernatesTransaction().setRollbackOnly();
+        assertDeadLetter(0, connection -> Situations.before(() -> persist(app.name, mark)).run());
     }
 
     @ParameterizedTest
@@ -193,9 +221,6 @@ class CommitTest {
     @Test
     void aCommitAfterARethrownDeadlockIsNotRepeatedInSilence() throws Exception {
         start("jpa");
-        var warning = new CompletableFuture<Boolean>();
-        Logger logger = Logger.getLogger("tallymq");
-        logger.setFilter(line -> !line.getMessage().contains("after a deadlock") || warning.complete(true));
         Work work = raw -> {
             try {
                 deadlock(raw);
@@ -204,11 +229,9 @@ class CommitTest {
                 writeAndCommit(raw);
             }
         };
-        try {
+        try (var logs = new Logs()) {
             assertRows(App.ON_POSTGRES ? 1 : 2, connection -> doWork(work));
-            assertThat(warning.isDone()).isEqualTo(!App.ON_POSTGRES);
-        } finally {
-            logger.setFilter(null);
+            assertThat(logs.has("after a deadlock")).isEqualTo(!App.ON_POSTGRES);
         }
     }
 
@@ -269,6 +292,23 @@ class CommitTest {
             client = TallyClient.builder(app.name, app.db.getDataSource()).nodes(App.NODES).build();
             client.listen(Subscription.to(app.name), this::handle);
         }
+    }
+
+    private Transaction hibernatesTransaction() {
+        var factory = app.context.getBean(EntityManagerFactory.class);
+        return (Transaction) EntityManagerFactoryUtils.getTransactionalEntityManager(factory).getTransaction();
+    }
+
+    private void inHibernatesCommit(Runnable action) {
+        hibernatesTransaction().registerSynchronization(new Synchronization() {
+            @Override
+            public void beforeCompletion() {
+                action.run();
+            }
+
+            @Override
+            public void afterCompletion(int status) {}
+        });
     }
 
     private void addLateListener(Runnable action) {

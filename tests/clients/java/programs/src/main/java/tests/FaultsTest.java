@@ -16,7 +16,6 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.ConcurrencyFailureException;
@@ -222,17 +221,31 @@ class FaultsTest {
     }
 
     @Test
-    void aStuckHandlerIsNamedInTheLog() throws Exception {
-        Logger log = Logger.getLogger("tallymq");
-        log.setFilter(record -> seen.add(record.getMessage()));
+    void aHandlerWithoutATransactionTimesOutAndNeedsNoDatabase() throws Exception {
         try (App app = new App().start();
+                TallyClient client = builder(app).build()) {
+            pool.goDown();
+            client.listenWithoutTransaction(Subscription.to(app.name).timeout(Duration.ofSeconds(1)), delivery -> {
+                if (delivery.attempt() == 1) {
+                    catchThrowable(new CountDownLatch(1)::await);
+                } else {
+                    seen.add(delivery.key());
+                }
+            });
+            client.sendWithoutTransaction(app.message("A"));
+            assertThat(App.take(seen)).isEqualTo("k");
+        }
+    }
+
+    @Test
+    void aStuckHandlerIsNamedInTheLog() throws Exception {
+        try (var logs = new Logs();
+                App app = new App().start();
                 TallyClient client = builder(app).shutdownTimeout(Duration.ZERO).build()) {
             var subscription = Subscription.to(app.name).lease(Duration.ofSeconds(1));
             client.listen(subscription, (connection, delivery) -> new CountDownLatch(1).await());
             app.send(app.message("A"));
-            App.await("the warning", () -> seen.toString().contains(app.name + " is slow or stuck"));
-        } finally {
-            log.setFilter(null);
+            App.await("the warning", () -> logs.has(app.name + " is slow or stuck"));
         }
     }
 
@@ -289,6 +302,16 @@ class FaultsTest {
             app.send(app.message("A"));
             String query = "SELECT 1 FROM note WHERE label = ?";
             App.await("the note", () -> !app.db.queryForList(query, app.name).isEmpty());
+        }
+    }
+
+    @Test
+    void aJpaListenerTakesOneConnectionForEachMessage() throws Exception {
+        try (App app = new App(pool, true).start(App.Collector.class)) {
+            pool.hook = connection -> seen.add(Thread.currentThread().getName());
+            app.send(app.message("A"));
+            assertThat(app.drain()).isEqualTo("A");
+            assertThat(seen).filteredOn(thread -> thread.toString().contains(app.name)).hasSize(2);
         }
     }
 

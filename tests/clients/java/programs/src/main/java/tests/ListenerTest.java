@@ -13,9 +13,6 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicBoolean;
-import java.util.logging.Level;
-import java.util.logging.LogRecord;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
@@ -57,7 +54,8 @@ class ListenerTest {
 
     @Test
     void aPayloadIsFilteredAndTypedOrElseADeadLetter() throws Exception {
-        try (App app = new App().start(Calls.class, Typed.class)) {
+        try (var logs = new Logs();
+                App app = new App().start(Calls.class, Typed.class)) {
             var lines = List.of(new Line("tea", Instant.EPOCH));
             app.send(app.message(List.of()).withTag("other"));
             app.send(app.message("no JSON").withTag("wanted"));
@@ -65,6 +63,57 @@ class ListenerTest {
             assertThat(next(app)).isEqualTo(lines);
             Process list = App.cli("dead-letter", "list", app.name, app.name, "-o", "json");
             assertThat(list.getInputStream()).asString(UTF_8).contains("cannot be read as");
+            App.await("the cause in the log", () -> logs.has("has rejected", "Unrecognized token"));
+        }
+    }
+
+    static class Tagged {
+        @TallyListener(topic = "${topic}", tags = "${tags}")
+        void receive(String body) {}
+    }
+
+    @Test
+    void aChangeOfTagsIsExplained() throws Exception {
+        try (var logs = new Logs();
+                App old = new App("tags=paid").start(Tagged.class)) {
+            String topic = "topic=" + old.name;
+            String service = "tallymq.service=" + old.name;
+            assertThatThrownBy(() -> new App(topic, service, "tags=paid || refunded").start(Tagged.class))
+                    .hasStackTraceContaining("FILTER_CONFLICT")
+                    .hasStackTraceContaining("set tallymq.fail-fast=false");
+            try (App untagged = new App(topic, service, "tags=").start(Tagged.class)) {
+                App.await("the warning", () -> logs.has(old.name, "stored filter", "'paid'"));
+            }
+        }
+    }
+
+    @Test
+    void aProcessWithoutListenersStillPublishes() throws Exception {
+        try (App receiving = new App().start(App.Collector.class);
+                App sending = new App("tallymq.listener.enabled=false", "topic=missing").start(App.Collector.class)) {
+            sending.send(receiving.message("A"));
+            assertThat(receiving.drain()).isEqualTo("A");
+        }
+    }
+
+    static class Mailing extends Recording {
+        @TallyListener(topic = "${topic}", transactional = false, maxAttempts = 2)
+        void receive(String how, Delivery delivery) {
+            calls.seen.add(how + delivery.attempt() + " " + TransactionSynchronizationManager.getResourceMap().size());
+            if (how.equals("fail")) {
+                throw new IllegalStateException("the mail server is busy");
+            }
+        }
+    }
+
+    @Test
+    void aListenerWithoutATransactionHoldsNoConnectionAndIsRetried() throws Exception {
+        try (App app = new App("tallymq.listener.min-backoff=10ms").start(Calls.class, Mailing.class)) {
+            app.tally().sendWithoutTransaction(app.message("fail"));
+            app.tally().sendWithoutTransaction(app.message("last"));
+            expect(app, "fail1 0", "fail2 0", "last1 0");
+            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_inbox WHERE topic = ?", app.name))
+                    .isEmpty();
         }
     }
 
@@ -101,24 +150,21 @@ class ListenerTest {
 
     @Test
     void tenDeadLettersAMinuteAreLoggedAsErrors() throws Exception {
-        var errors = new LinkedBlockingQueue<LogRecord>();
-        Logger logger = Logger.getLogger("tallymq");
-        logger.setFilter(line -> !line.getLevel().equals(Level.SEVERE) || errors.add(line));
-        try (App app = new App().start(Calls.class, Failing.class)) {
+        var logs = new Logs();
+        try (logs;
+                App app = new App().start(Calls.class, Failing.class)) {
             app.send(app.message("later"));
             expect(app, "later1", "later2");
             for (int sent = 0; sent < 12; sent++) {
                 app.send(app.message("reject"));
                 expect(app, "reject1");
             }
-        } finally {
-            logger.setFilter(null);
         }
-        assertThat(errors).hasSize(10).anyMatch(line -> line.getMessage().contains("further dead letters"));
-        assertThat(errors)
-                .filteredOn(line -> line.getThrown() instanceof RetryLaterException)
+        assertThat(logs.errors()).hasSize(10).anyMatch(line -> line.contains("further dead letters"));
+        assertThat(logs.events())
+                .filteredOn(line -> line.getMessage().contains("attempt 2, which becomes a dead letter"))
                 .singleElement()
-                .matches(line -> line.getMessage().contains("attempt 2, which becomes a dead letter"));
+                .matches(line -> line.getThrowableProxy().getMessage().equals("not yet"));
     }
 
     @Test

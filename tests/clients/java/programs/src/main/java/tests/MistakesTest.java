@@ -10,8 +10,6 @@ import java.util.List;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.FutureTask;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.logging.Level;
-import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
@@ -54,16 +52,12 @@ class MistakesTest {
 
     @Test
     void aPublishWithoutATransactionIsLoggedThoughNoCallerSeesIt() throws Exception {
-        var levels = new LinkedBlockingQueue<Level>();
-        Logger logger = Logger.getLogger("tallymq");
-        logger.setFilter(line -> !line.getMessage().contains("is not sent") || levels.add(line.getLevel()));
-        try (App app = new App().start(AfterCommit.class, App.Collector.class)) {
+        try (var logs = new Logs();
+                App app = new App().start(AfterCommit.class, App.Collector.class)) {
             app.transactions().executeWithoutResult(status -> app.context.publishEvent("paid"));
             new FutureTask<>(() -> app.tally().publish(app.message("A")), null).run();
-            assertThat(levels).containsExactly(Level.SEVERE, Level.SEVERE);
+            assertThat(logs.errors()).filteredOn(line -> line.contains("is not sent")).hasSize(2);
             assertThat(app.drain()).isEmpty();
-        } finally {
-            logger.setFilter(null);
         }
     }
 
@@ -186,12 +180,16 @@ class MistakesTest {
     @CsvSource({"tests.MistakesTest$Careless, last", "tests.MistakesTest$Auditing, last new new new new"})
     void aFailedListenerLeavesRowsOnlyOnRequest(Class<?> bean, String expected) throws Exception {
         var app = new App(Services.pool(App.URL, 2), false, "tallymq.listener.min-backoff=10ms");
-        try (App started = app.start(Situations.Scopes.class, bean)) {
+        try (var logs = new Logs();
+                App started = app.start(Situations.Scopes.class, bean)) {
             createTable(app);
             List.of("checked", "swallowed", "new", "late", "last")
                     .forEach(how -> app.send(app.message(how)));
             App.await("the last row", () -> rows(app).contains("last"));
             assertThat(rows(app)).containsExactly(expected.split(" "));
+            assertThat(logs.events())
+                    .filteredOn(line -> line.getThrowableProxy() != null)
+                    .anyMatch(line -> String.valueOf(line.getThrowableProxy().getMessage()).contains("add noRollbackFor"));
         }
     }
 

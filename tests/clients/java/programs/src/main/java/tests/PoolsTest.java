@@ -1,16 +1,28 @@
 package tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.alibaba.druid.pool.DruidDataSource;
+import com.alibaba.druid.wall.WallConfig;
+import com.alibaba.druid.wall.WallFilter;
+import com.alibaba.druid.wall.spi.MySqlWallProvider;
+import com.alibaba.druid.wall.spi.PGWallProvider;
 import java.sql.DriverManager;
+import java.sql.SQLException;
+import java.util.List;
 import java.util.Map;
 import javax.sql.DataSource;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.beans.BeanWrapperImpl;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.test.util.ReflectionTestUtils;
+import org.springframework.transaction.annotation.Transactional;
+import tallymq.Delivery;
 import tallymq.internal.tables.Database;
+import tallymq.spring.TallyListener;
 
 /** The pools that the guide names. */
 class PoolsTest {
@@ -35,5 +47,47 @@ class PoolsTest {
         } finally {
             ReflectionTestUtils.invokeMethod(pool, "close");
         }
+    }
+
+    static class Failing extends ListenerTest.Recording {
+        @Transactional(timeout = 600)
+        @TallyListener(topic = "${topic}")
+        public void receive(Delivery delivery) {
+            if (delivery.attempt() == 1) {
+                db.execute("SELECT * FROM missing");
+            }
+            calls.seen.add(delivery.key());
+        }
+    }
+
+    @Test
+    void druidsFiltersNeedOneRelaxation() throws Exception {
+        new App().start().close(); // Druid cannot parse the tables' definitions for PostgreSQL.
+        try (DruidDataSource strict = druid(new WallFilter())) {
+            assertThatThrownBy(new App(strict, false)::start).hasStackTraceContaining("none-base-statement-allow");
+        }
+        var config = new WallConfig(App.ON_POSTGRES ? PGWallProvider.DEFAULT_CONFIG_DIR : MySqlWallProvider.DEFAULT_CONFIG_DIR);
+        config.setNoneBaseStatementAllow(true);
+        var wall = new WallFilter();
+        wall.setConfig(config);
+        try (var logs = new Logs("com.alibaba.druid.filter");
+                DruidDataSource pool = druid(wall);
+                App app = new App(pool, false, "tallymq.keep-inbox=1m", "tallymq.listener.min-backoff=10ms")
+                        .start(ListenerTest.Calls.class, Failing.class)) {
+            app.send(app.message("A"));
+            assertThat(App.take(app.context.getBean(ListenerTest.Calls.class).seen)).isEqualTo("k");
+            String pruned = "SELECT 1 FROM tallymq_pruner WHERE topic = ? AND finished_ms > 0";
+            App.await("the pruner", () -> !app.db.queryForList(pruned, app.name).isEmpty());
+            assertThat(wall.getProvider().getViolationCount()).isZero();
+            assertThat(logs.errors()).isEmpty();
+        }
+    }
+
+    private static DruidDataSource druid(WallFilter wall) throws SQLException {
+        var pool = new DruidDataSource();
+        pool.setUrl(App.URL);
+        pool.setFilters("mergeStat");
+        pool.setProxyFilters(List.of(wall));
+        return pool;
     }
 }

@@ -10,6 +10,7 @@ import io.grpc.Status;
 import io.grpc.StatusException;
 import io.grpc.stub.ClientCalls;
 import io.grpc.stub.MetadataUtils;
+import java.time.Duration;
 import java.util.Objects;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
@@ -21,6 +22,7 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
+import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
 import tallymq.internal.common.Causes;
 import tallymq.internal.common.Deadline;
@@ -40,12 +42,17 @@ public final class Broker implements AutoCloseable {
 
     private final Settings.Cluster settings;
     private final Nodes nodes;
+    private final CircuitBreaker breaker;
     private final ScheduledExecutorService timer = Threads.daemons("timer", 1);
     private final Set<Call<?, ?>> running = ConcurrentHashMap.newKeySet();
 
     public Broker(Settings.Cluster settings) {
         this.settings = settings;
         this.nodes = new Nodes(settings);
+        int nodeCount = Set.copyOf(settings.nodes()).size();
+        // Longer than a probe can take, so that the circuit stays open from one probe to the next.
+        Duration openFor = settings.timeout().multipliedBy(2);
+        this.breaker = new CircuitBreaker(nodeCount, CircuitBreaker.UNREACHABLE_MIN, openFor);
     }
 
     /** Returns an executor for tasks that never block. */
@@ -65,7 +72,31 @@ public final class Broker implements AutoCloseable {
 
     /** Starts a call that the broker may hold for {@code waitMs}. */
     public <Q, R> CompletableFuture<R> start(MethodDescriptor<Q, R> method, Q request, long waitMs) {
-        var call = new Call<>(method, request, waitMs);
+        return start(new Call<>(method, request, waitMs, null));
+    }
+
+    /** Starts a call for which the application waits. If the circuit is open, it may throw and send nothing. */
+    public <Q, R> CompletableFuture<R> startPublish(MethodDescriptor<Q, R> method, Q request) {
+        if (!settings.circuitBreaker()) {
+            return start(method, request);
+        }
+        CircuitBreaker.Publish publish = breaker.begin();
+        CompletableFuture<R> call = start(new Call<>(method, request, 0, publish));
+        // The caller waits for a second future, so that its next publish finds the circuit up to date.
+        var ended = new CompletableFuture<R>();
+        call.whenComplete((reply, error) -> {
+            publish.end(error);
+            if (error == null) {
+                ended.complete(reply);
+            } else {
+                ended.completeExceptionally(error);
+            }
+        });
+        ended.whenComplete((reply, error) -> call.cancel(true));
+        return ended;
+    }
+
+    private <R> CompletableFuture<R> start(Call<?, R> call) {
         running.add(call);
         call.result.whenComplete((reply, error) -> running.remove(call));
         call.attempt(0);
@@ -159,12 +190,14 @@ public final class Broker implements AutoCloseable {
         private final MethodDescriptor<Q, R> method;
         private final Q request;
         private final long waitMs;
+        private final CircuitBreaker.@Nullable Publish publish;
         private final Deadline deadline = Deadline.after(settings.timeout());
 
-        Call(MethodDescriptor<Q, R> method, Q request, long waitMs) {
+        Call(MethodDescriptor<Q, R> method, Q request, long waitMs, CircuitBreaker.@Nullable Publish publish) {
             this.method = method;
             this.request = request;
             this.waitMs = waitMs;
+            this.publish = publish;
         }
 
         void attempt(int retries) {
@@ -192,7 +225,11 @@ public final class Broker implements AutoCloseable {
             } catch (ExecutionException failed) {
                 BrokerException error = nodes.failed(node, Objects.requireNonNull(failed.getCause()));
                 long pauseMs = error.retryAfterMs() + Threads.backoffMs(retries, BACKOFF_MS_MAX);
-                if (error.isRetryable() && pauseMs < deadline.leftMs() && !timer.isShutdown()) {
+                if (publish != null) {
+                    publish.noteFailedAttempt(node.address(), error);
+                }
+                boolean mayRetry = error.isRetryable() && pauseMs < deadline.leftMs() && !timer.isShutdown();
+                if (mayRetry && (publish == null || publish.mayGoOn())) {
                     timer.schedule(() -> attempt(retries + 1), pauseMs, TimeUnit.MILLISECONDS);
                 } else {
                     result.completeExceptionally(error);

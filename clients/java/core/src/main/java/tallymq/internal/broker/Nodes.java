@@ -4,6 +4,7 @@ import io.grpc.ChannelCredentials;
 import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
+import io.grpc.NameResolverRegistry;
 import io.grpc.TlsChannelCredentials;
 import java.util.List;
 import java.util.Objects;
@@ -16,6 +17,11 @@ import tallymq.internal.common.Settings;
 /** A channel to each node. Calls stay with one node until it fails, so that the node can batch them. */
 final class Nodes implements AutoCloseable {
     private static final int REPLY_BYTES_MAX = 8 << 20;
+
+    static {
+        // The registry is that of the library's private copy of gRPC.
+        NameResolverRegistry.getDefaultRegistry().register(new UnderscoreHosts());
+    }
 
     private final List<Node> all;
     private final AtomicReference<Node> current;
@@ -54,8 +60,9 @@ final class Nodes implements AutoCloseable {
     }
 
     private static Node connect(String address, ChannelCredentials credentials) {
+        String scheme = address.contains("_") ? UnderscoreHosts.SCHEME : "dns";
         ManagedChannel channel = Grpc.newChannelBuilder(
-                        "dns:///" + address.replace("[", "%5B").replace("]", "%5D"), credentials)
+                        scheme + ":///" + address.replace("[", "%5B").replace("]", "%5D"), credentials)
                 .directExecutor()
                 .disableRetry()
                 .userAgent("tallymq-java")

@@ -6,6 +6,7 @@ import java.io.IOException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.HashMap;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import tallymq.Message;
@@ -38,6 +39,10 @@ public record Encoded(Message message, Map<String, String> headers, byte[] body)
         } catch (IOException | RuntimeException error) {
             throw new TallyException("The message cannot be sent. " + error.getMessage(), error);
         }
+    }
+
+    public static List<Encoded> all(List<Message> messages, TallyClient.JsonWriter json) {
+        return messages.stream().map(message -> of(message, json)).toList();
     }
 
     /** The broker has the same limits, but sees a row of the relay's table only after its commit. */

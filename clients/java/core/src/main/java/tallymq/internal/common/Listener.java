@@ -1,11 +1,22 @@
 package tallymq.internal.common;
 
 import java.time.Duration;
+import java.util.List;
 import tallymq.Delivery;
+import tallymq.ListenerInterceptor;
 import tallymq.TallyClient;
 
-/** A handler with its options and its source of transactions. */
-public record Listener(Options options, Transactions transactions, TallyClient.Handler handler) {
+/** A handler with its options, and its interceptors from the outermost. */
+public record Listener(Options options, Handling handling, List<ListenerInterceptor> interceptors) {
+    /** How the handler is called. */
+    public sealed interface Handling {}
+
+    /** In the transaction that holds the inbox row. */
+    public record InTransaction(Transactions transactions, TallyClient.Handler handler) implements Handling {}
+
+    /** Without the database, and so at least once. */
+    public record Plain(TallyClient.PlainHandler handler) implements Handling {}
+
     /** Plain JDBC or Spring. */
     public interface Transactions {
         /** Runs work in a new transaction, which rolls back for every Throwable. */

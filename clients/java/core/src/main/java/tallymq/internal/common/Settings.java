@@ -30,7 +30,11 @@ public record Settings(
 
     /** How to reach the broker. */
     public record Cluster(
-            List<String> nodes, @Nullable Tls tls, @Nullable Supplier<String> token, Duration timeout) {
+            List<String> nodes,
+            @Nullable Tls tls,
+            @Nullable Supplier<String> token,
+            Duration timeout,
+            boolean circuitBreaker) {
         private static final Pattern ADDRESS = Pattern.compile("([\\w.-]+|\\[[\\p{XDigit}:.]+]):\\d{1,5}");
         private static final Pattern LOOPBACK = Pattern.compile("(localhost|127(\\.\\d+){3}|\\[::1]):\\d+");
 

@@ -49,6 +49,15 @@ public final class Transaction {
         return cause + ":" + countsByTopicAndTag.merge(List.of(message.topic(), message.tag()), 1, Integer::sum);
     }
 
+    /** Returns a task that takes the numbers of {@link #nextDerivation} back to this point. */
+    public Runnable saveDerivations() {
+        var saved = Map.copyOf(countsByTopicAndTag);
+        return () -> {
+            countsByTopicAndTag.clear();
+            countsByTopicAndTag.putAll(saved);
+        };
+    }
+
     /** Runs a publish. Its failure rules out the commit, because the application may catch the exception. */
     public void publishing(Runnable publish) {
         try {
@@ -107,9 +116,9 @@ public final class Transaction {
         }
     }
 
-    /** Records that the application's code can run after {@link #confirm}, so that COMMIT may silently store nothing. */
-    public void doubtCommit() {
-        isCommitInDoubt = true;
+    /** Records whether COMMIT may silently store nothing, because {@link #confirm} was not the last step before it. */
+    public void setCommitInDoubt(boolean isCommitInDoubt) {
+        this.isCommitInDoubt = isCommitInDoubt;
     }
 
     public boolean isCommitInDoubt() {

@@ -5,13 +5,9 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.SQLTimeoutException;
 import java.util.Map;
-import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.ScheduledExecutorService;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.TimeoutException;
 import tallymq.RejectException;
-import tallymq.RetryLaterException;
 import tallymq.TallyException;
 import tallymq.internal.common.Causes;
 import tallymq.internal.common.Deadline;
@@ -31,7 +27,6 @@ final class Applier {
     private static final int FREE_LOSSES_MAX = 4;
 
     private static final int LOSSES_KEPT_MAX = 10_000;
-    private static final int SLOW_AFTER_LEASES = 4;
     private static final int PING_S = 5;
     private static final String PARTLY_APPLIED = "The inbox row of a failed attempt has committed. "
             + "Unless the lease had passed to another consumer, the handler committed a part of its work. "
@@ -42,17 +37,24 @@ final class Applier {
     private static final String AFTER_DEADLOCK =
             "The handler of message {0} ran SQL after a deadlock. If it committed that work, a retry repeats the work.";
 
-    private final Listener listener;
+    private final Listener.Options options;
+    private final Listener.InTransaction listener;
+    private final Attempts attempts;
     private final Database database;
     private final Inbox inbox;
     private final Problems problems;
-    private final ScheduledExecutorService watchdog = Threads.daemons("watchdog", 1);
-    private final Set<Attempt> running = ConcurrentHashMap.newKeySet();
     private final Map<String, Integer> lossesById = new ConcurrentHashMap<>();
-    private volatile boolean stopped;
 
-    Applier(Listener listener, Database database, Inbox inbox, Problems problems) {
+    Applier(
+            Listener.Options options,
+            Listener.InTransaction listener,
+            Attempts attempts,
+            Database database,
+            Inbox inbox,
+            Problems problems) {
+        this.options = options;
         this.listener = listener;
+        this.attempts = attempts;
         this.database = database;
         this.inbox = inbox;
         this.problems = problems;
@@ -74,30 +76,11 @@ final class Applier {
         return outcome;
     }
 
-    /** Renewals would hide a handler that hangs, or whose connection has died in silence. */
-    void warnOfSlowHandlers() {
-        String event = "A handler of " + listener.options().name() + " is slow or stuck, and holds back its message";
-        running.stream()
-                .filter(Attempt::isSlow)
-                .forEach(attempt -> problems.logRarely(Level.WARNING, event, attempt.toString()));
-    }
-
-    /** Aborts the handlers that are still running, and begins no others. */
-    void stop() {
-        stopped = true;
-        running.forEach(attempt -> watchdog.execute(() -> attempt.abort(Attempt.Abort.SHUTDOWN)));
-        watchdog.shutdown();
-    }
-
     private Outcome applyOnce(Received message) {
-        var attempt = new Attempt(message, listener.options().lease().multipliedBy(SLOW_AFTER_LEASES));
+        Attempt attempt = attempts.begin(message);
         Deadline snapshotExpiry = Deadline.after(Horizons.CACHED);
         Throwable failure;
-        running.add(attempt);
         try {
-            if (stopped) {
-                return new Outcome.Outage(new TallyException("The listener has stopped."));
-            }
             listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
                 return new Outcome.Failed(new RejectException(ENDED_UNSEEN));
@@ -106,9 +89,7 @@ final class Applier {
         } catch (Throwable error) {
             failure = error;
         } finally {
-            attempt.end();
-            running.remove(attempt);
-            Thread.interrupted(); // Neither an abort nor the handler may leave the worker interrupted.
+            attempts.end(attempt);
         }
         return judge(attempt, message, failure);
     }
@@ -122,9 +103,7 @@ final class Applier {
             return;
         }
         attempt.stage = Attempt.Stage.HANDLING;
-        if (!message.raw().getCompression().isEmpty()) {
-            throw new RejectException("The body is damaged, or too large for the broker to decompress.");
-        }
+        message.requireDecompressed();
         transaction.setCause(message.raw().getCause());
         var connection = new HandlerConnection(sql);
         attempt.connection = connection;
@@ -147,12 +126,12 @@ final class Applier {
     }
 
     private void limitTime(Attempt attempt, Transaction transaction) throws SQLException {
-        long timeoutMs = listener.options().timeout().toMillis();
+        long timeoutMs = options.timeout().toMillis();
         if (timeoutMs > 0) {
             Sql sql = database.in(transaction);
             sql.limitStatements(timeoutMs);
             long connectionId = sql.connectionId();
-            var alarm = watchdog.schedule(() -> timeOut(attempt, connectionId), timeoutMs, TimeUnit.MILLISECONDS);
+            var alarm = attempts.atTimeout(() -> timeOut(attempt, connectionId));
             transaction.whenEnded(() -> alarm.cancel(false));
         }
     }
@@ -174,7 +153,7 @@ final class Applier {
             return new Outcome.Outage(error);
         }
         if (attempt.stage == Attempt.Stage.CLAIMING) {
-            return isVerdict(error) ? new Outcome.Failed(error) : new Outcome.Outage(error);
+            return Outcome.isVerdict(error) ? new Outcome.Failed(error) : new Outcome.Outage(error);
         }
         try {
             if (inbox.has(message)) {
@@ -199,9 +178,8 @@ final class Applier {
         boolean isLost = attempt.hasLostConnection
                 || (attempt.stage != Attempt.Stage.HANDLING && SqlErrors.isLostConnection(error));
         // A publish may also have failed in another transaction of the handler, as with REQUIRES_NEW.
-        boolean hasMissedBroker = attempt.hasMissedBroker()
-                || (!isVerdict(error) && Causes.of(error, TallyException.class).anyMatch(TallyException::isRetryable));
-        boolean isFree = hasMissedBroker || (isLost && !isVerdict(error) && isFreeLoss(message));
+        boolean hasMissedBroker = attempt.hasMissedBroker() || Outcome.isBrokerOutage(error);
+        boolean isFree = hasMissedBroker || (isLost && !Outcome.isVerdict(error) && isFreeLoss(message));
         return isFree ? new Outcome.Outage(error) : new Outcome.Failed(error);
     }
 
@@ -222,12 +200,8 @@ final class Applier {
 
     private static boolean isConflict(Outcome outcome) {
         if (outcome instanceof Outcome.Failed failed) {
-            return SqlErrors.isConflict(failed.error()) && !isVerdict(failed.error());
+            return SqlErrors.isConflict(failed.error()) && !Outcome.isVerdict(failed.error());
         }
         return outcome instanceof Outcome.Outage outage && SqlErrors.isConflict(outage.error());
-    }
-
-    private static boolean isVerdict(Throwable error) {
-        return error instanceof RejectException || error instanceof RetryLaterException;
     }
 }

@@ -80,7 +80,7 @@ final class Attempt {
     }
 
     synchronized boolean isCommitInDoubt() {
-        return stage == Stage.COMMITTING && transaction != null && transaction.isCommitInDoubt();
+        return stage != Stage.CLAIMING && transaction != null && transaction.isCommitInDoubt();
     }
 
     /** Returns whether a publish failed for an outage of the broker, whatever the handler made of the exception. */

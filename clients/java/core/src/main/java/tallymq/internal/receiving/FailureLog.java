@@ -22,7 +22,7 @@ final class FailureLog {
 
     void log(Received message, Throwable error) {
         if (error instanceof RejectException) {
-            Problems.LOG.log(Level.WARNING, subject + " has rejected " + message + ": " + error.getMessage());
+            Problems.LOG.log(Level.WARNING, subject + " has rejected " + message + ": " + reasonOf(error));
         } else if (error instanceof RetryLaterException) {
             Problems.LOG.log(Level.INFO, subject + " has postponed " + message + ": " + error.getMessage());
         } else {
@@ -32,6 +32,11 @@ final class FailureLog {
         if (isFinal && !(error instanceof StaleDeliveryException)) {
             logDeadLetter(message, error);
         }
+    }
+
+    /** Returns the text that is stored with a rejection's dead letter. */
+    static String reasonOf(Throwable rejection) {
+        return rejection.getMessage() + (rejection.getCause() == null ? "" : " " + rejection.getCause());
     }
 
     private void logDeadLetter(Received message, Throwable error) {

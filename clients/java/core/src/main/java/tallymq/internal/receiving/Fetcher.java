@@ -21,14 +21,17 @@ final class Fetcher {
     private final Broker broker;
     private final Workers workers;
     private final Problems problems;
+    private final StoredFilter filter;
     private final Thread thread;
     private boolean hasDeclared;
+    private boolean hasReceived;
 
     Fetcher(Listener.Options options, Broker broker, Workers workers, Problems problems) {
         this.options = options;
         this.broker = broker;
         this.workers = workers;
         this.problems = problems;
+        this.filter = new StoredFilter(options, broker);
         this.thread = Threads.named("fetch-" + options.topic(), false).newThread(this::run);
     }
 
@@ -86,10 +89,14 @@ final class Fetcher {
             reply = Broker.await(call);
         } catch (TallyException error) {
             if (!Thread.currentThread().isInterrupted()) {
-                throw error;
+                throw filter.explain(error);
             }
             reply = call.completeOnTimeout(ReceiveReply.getDefaultInstance(), LAST_REPLY_MS, TimeUnit.MILLISECONDS)
                     .join();
+        }
+        if (!hasReceived) {
+            hasReceived = true;
+            filter.warnIfUndeclared();
         }
         workers.add(reply.getMessagesList().stream().map(Received::new).toList());
     }

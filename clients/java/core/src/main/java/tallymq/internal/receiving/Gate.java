@@ -4,6 +4,7 @@ import com.google.common.collect.Comparators;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
 import tallymq.internal.common.Deadline;
@@ -16,20 +17,28 @@ final class Gate {
     /** A handler that has run for so long no longer keeps a suspect waiting, nor a suspect the others. */
     private static final Duration PATIENCE = Duration.ofSeconds(5);
 
-    private final int runningMax;
+    private final Semaphore connections;
     private final Lock arrivals = new ReentrantLock(true);
     private final List<Pass> running = new ArrayList<>();
 
-    record Pass(boolean isSuspect, Deadline slowAt) {}
+    record Pass(boolean isSuspect, boolean hasConnection, Deadline slowAt) {}
 
     Gate(int poolSize) {
-        runningMax = Math.max(1, poolSize - 1);
+        connections = new Semaphore(Math.max(1, poolSize - 1), true);
     }
 
-    Pass enter(boolean isSuspect, Duration lease) throws InterruptedException {
-        arrivals.lockInterruptibly();
+    Pass enter(boolean isSuspect, boolean needsConnection, Duration lease) throws InterruptedException {
+        // The wait for a connection comes first, so that it does not hold up the handlers that need none.
+        if (needsConnection) {
+            connections.acquire();
+        }
+        arrivals.lock();
         try {
-            return admit(isSuspect, Comparators.min(lease, PATIENCE));
+            awaitTurn(isSuspect);
+            return admit(new Pass(isSuspect, needsConnection, Deadline.after(Comparators.min(lease, PATIENCE))));
+        } catch (InterruptedException interrupted) {
+            connections.release(needsConnection ? 1 : 0);
+            throw interrupted;
         } finally {
             arrivals.unlock();
         }
@@ -37,14 +46,17 @@ final class Gate {
 
     synchronized void leave(Pass pass) {
         running.remove(pass);
+        connections.release(pass.hasConnection() ? 1 : 0);
         notifyAll();
     }
 
-    private synchronized Pass admit(boolean isSuspect, Duration patience) throws InterruptedException {
-        while (running.size() >= runningMax || running.stream().anyMatch(other -> excludes(other, isSuspect))) {
+    private synchronized void awaitTurn(boolean isSuspect) throws InterruptedException {
+        while (running.stream().anyMatch(other -> excludes(other, isSuspect))) {
             wait(100);
         }
-        var pass = new Pass(isSuspect, Deadline.after(patience));
+    }
+
+    private synchronized Pass admit(Pass pass) {
         running.add(pass);
         return pass;
     }

@@ -85,7 +85,7 @@ final class Leases {
         String reason = Causes.describe(error);
         if (error instanceof RejectException) {
             request.setDeadLetter(true);
-            reason = error.getMessage() + (error.getCause() == null ? "" : " " + error.getCause());
+            reason = FailureLog.reasonOf(error);
         } else if (error instanceof RetryLaterException retry) {
             request.setDelayMs((int) Math.max(1, retry.delay().toMillis()));
         }

@@ -1,8 +1,13 @@
 package tallymq.internal.receiving;
 
+import tallymq.RejectException;
+import tallymq.RetryLaterException;
+import tallymq.TallyException;
+import tallymq.internal.common.Causes;
+
 /** What has become of a delivery. */
 sealed interface Outcome {
-    /** The inbox has the message. */
+    /** The handler has succeeded, or the inbox had the message. */
     record Applied() implements Outcome {}
 
     /** The attempt counts. */
@@ -10,4 +15,18 @@ sealed interface Outcome {
 
     /** The message is not at fault, and keeps its attempt. */
     record Outage(Throwable error) implements Outcome {}
+
+    /** Returns whether the application has chosen what becomes of the message. */
+    static boolean isVerdict(Throwable error) {
+        return error instanceof RejectException || error instanceof RetryLaterException;
+    }
+
+    static boolean isBrokerOutage(Throwable error) {
+        return !isVerdict(error) && Causes.of(error, TallyException.class).anyMatch(TallyException::isRetryable);
+    }
+
+    /** Judges an error of the application's code that ran outside the inbox's transaction. */
+    static Outcome of(Throwable error) {
+        return isBrokerOutage(error) ? new Outage(error) : new Failed(error);
+    }
 }

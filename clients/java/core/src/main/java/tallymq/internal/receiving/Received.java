@@ -4,6 +4,7 @@ import java.util.Map;
 import java.util.SortedMap;
 import java.util.TreeMap;
 import tallymq.Delivery;
+import tallymq.RejectException;
 import tallymq.internal.tables.InboxRows.Place;
 import tallymq.v1.ReceivedMessage;
 
@@ -42,6 +43,12 @@ record Received(ReceivedMessage raw) implements Delivery {
     @Override
     public int attempt() {
         return raw.getAttempt();
+    }
+
+    void requireDecompressed() {
+        if (!raw.getCompression().isEmpty()) {
+            throw new RejectException("The body is damaged, or too large for the broker to decompress.");
+        }
     }
 
     /** Returns its inbox rows by id. They are sorted, so that concurrent claims cannot deadlock. */

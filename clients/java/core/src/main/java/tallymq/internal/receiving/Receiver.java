@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Function;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Deadline;
@@ -43,19 +44,33 @@ public final class Receiver {
             throw new TallyException("There are two listeners of " + options.name()
                     + ", and each would get only some of the messages. Give one of them its own group.");
         }
+        var attempts = new Attempts(options, problems);
+        if (listener.handling() instanceof Listener.InTransaction handling) {
+            startWithInbox(listener, handling, attempts);
+        } else if (listener.handling() instanceof Listener.Plain plain) {
+            start(listener, new PlainApplier(options, plain.handler(), attempts)::apply, attempts);
+        }
+    }
+
+    private void startWithInbox(Listener listener, Listener.InTransaction handling, Attempts attempts) {
+        Listener.Options options = listener.options();
         var inbox = new Inbox(database, options);
         inbox.requireTables();
         Duration keep = settings.keepInbox();
         Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);
-        var workers = new Workers(options, new Applier(listener, database, inbox, problems), gate, broker, problems);
-        var fetcher = new Fetcher(options, broker, workers, problems);
-        fetcher.start(settings.startup().failFast());
-        workers.startRenewals();
-        running.put(options.name(), new Running(fetcher, workers));
+        start(listener, new Applier(options, handling, attempts, database, inbox, problems)::apply, attempts);
         upkeep.repeat("Deleting old key locks", Duration.ofSeconds(10), inbox::cleanKeyLocks);
         if (pruner != null) {
             upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
         }
+    }
+
+    private void start(Listener listener, Function<Received, Outcome> applier, Attempts attempts) {
+        var workers = new Workers(listener, applier, attempts, gate, broker, problems);
+        var fetcher = new Fetcher(listener.options(), broker, workers, problems);
+        fetcher.start(settings.startup().failFast());
+        workers.startRenewals();
+        running.put(listener.options().name(), new Running(fetcher, workers));
     }
 
     /** Stops all listeners. New ones may start afterwards. */

@@ -6,6 +6,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
+import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Deadline;
@@ -18,8 +19,10 @@ final class Workers {
     private static final Duration OUTAGE_PAUSE = Duration.ofSeconds(1);
     private static final Duration SUSPECT_OUTCOME_WAIT = Duration.ofSeconds(5);
 
+    private final Listener listener;
     private final Listener.Options options;
-    private final Applier applier;
+    private final Function<Received, Outcome> applier;
+    private final Attempts attempts;
     private final Gate gate;
     private final Problems problems;
     private final ScheduledExecutorService timer;
@@ -30,9 +33,17 @@ final class Workers {
     private final String activity;
     private @Nullable Future<?> renewals;
 
-    Workers(Listener.Options options, Applier applier, Gate gate, Broker broker, Problems problems) {
-        this.options = options;
+    Workers(
+            Listener listener,
+            Function<Received, Outcome> applier,
+            Attempts attempts,
+            Gate gate,
+            Broker broker,
+            Problems problems) {
+        this.listener = listener;
+        this.options = listener.options();
         this.applier = applier;
+        this.attempts = attempts;
         this.gate = gate;
         this.problems = problems;
         this.timer = broker.timer();
@@ -48,7 +59,7 @@ final class Workers {
         Runnable renew = () -> {
             leases.release(backlog.removeSurplus());
             leases.renew();
-            applier.warnOfSlowHandlers();
+            attempts.warnOfSlowHandlers();
         };
         renewals = timer.scheduleWithFixedDelay(renew, intervalMs, intervalMs, TimeUnit.MILLISECONDS);
     }
@@ -89,7 +100,7 @@ final class Workers {
     /** Aborts the handlers that still run, and gives their messages back. */
     void abort() {
         List<Received> unfinished = backlog.running();
-        applier.stop();
+        attempts.stop();
         threads.shutdown();
         leases.release(unfinished);
         if (renewals != null) {
@@ -107,7 +118,7 @@ final class Workers {
         }
         Gate.Pass pass;
         try {
-            pass = gate.enter(isSuspect, options.lease());
+            pass = gate.enter(isSuspect, listener.handling() instanceof Listener.InTransaction, options.lease());
         } catch (InterruptedException byTheApplication) {
             threads.execute(() -> work(receipt, isSuspect));
             return;
@@ -126,7 +137,8 @@ final class Workers {
             if (isSuspect) {
                 leases.beginAttempt(message);
             }
-            report(message, applier.apply(message));
+            var interception = new Interception(listener.interceptors(), message, () -> applier.apply(message));
+            report(message, interception.outcome());
         } catch (RuntimeException | Error error) {
             report(message, new Outcome.Outage(error));
         }

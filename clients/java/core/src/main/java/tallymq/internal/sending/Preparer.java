@@ -1,20 +1,18 @@
 package tallymq.internal.sending;
 
-import com.google.protobuf.ByteString;
 import java.lang.System.Logger.Level;
-import java.time.Instant;
+import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
-import tallymq.Message;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
-import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 import tallymq.v1.BrokerGrpc;
 import tallymq.v1.EndTransactionReply;
 import tallymq.v1.EndTransactionRequest;
+import tallymq.v1.Message;
 import tallymq.v1.PrepareTransactionReply;
 import tallymq.v1.PrepareTransactionRequest;
 
@@ -34,16 +32,16 @@ final class Preparer {
         this.problems = problems;
     }
 
-    Half prepare(Encoded encoded, String derivedFrom, String database) {
+    Half prepare(List<Message> messages, String database) {
         var request = PrepareTransactionRequest.newBuilder()
                 .setProducerGroup(settings.service())
                 .setRequestId(UUID.randomUUID().toString())
                 .setCheckAfterMs((int) settings.checkAfter().toMillis())
                 .setDatabase(database)
-                .addMessages(toProto(encoded).setDerivedFrom(derivedFrom))
+                .addAllMessages(messages)
                 .build();
         long nowMs = System.currentTimeMillis();
-        var call = broker.start(BrokerGrpc.getPrepareMethod(), request);
+        var call = broker.startPublish(BrokerGrpc.getPrepareMethod(), request);
         try {
             PrepareTransactionReply reply = Broker.await(call);
             if (reply.getDatabase().isEmpty()) {
@@ -79,18 +77,5 @@ final class Preparer {
     private CompletableFuture<EndTransactionReply> rollBack(PrepareTransactionReply prepared) {
         var request = EndTransactionRequest.newBuilder().setTransactionId(prepared.getTransactionId());
         return broker.start(BrokerGrpc.getRollbackMethod(), request.build());
-    }
-
-    private static tallymq.v1.Message.Builder toProto(Encoded encoded) {
-        Message message = encoded.message();
-        Instant time = message.deliveryTime();
-        return tallymq.v1.Message.newBuilder()
-                .setTopic(message.topic())
-                .setKey(message.key())
-                .setTag(message.tag())
-                .addAllKeys(message.searchKeys())
-                .putAllHeaders(encoded.headers())
-                .setBody(ByteString.copyFrom(encoded.body()))
-                .setDeliveryTimeMs(time == null ? 0 : time.toEpochMilli());
     }
 }

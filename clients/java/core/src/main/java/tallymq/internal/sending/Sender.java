@@ -3,7 +3,10 @@ package tallymq.internal.sending;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.Set;
+import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
 import tallymq.TallyException;
@@ -20,6 +23,9 @@ import tallymq.internal.tables.Markers;
 import tallymq.internal.tables.RelayTable;
 import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
+import tallymq.v1.BrokerGrpc;
+import tallymq.v1.Message;
+import tallymq.v1.SendRequest;
 
 /**
  * Each publish prepares a half message and inserts its marker. The marker shares the fate of the rows around it,
@@ -33,6 +39,7 @@ public final class Sender {
 
     private final boolean relay;
     private final Database database;
+    private final Broker broker;
     private final Upkeep upkeep;
     private final Home home;
     private final Preparer preparer;
@@ -48,6 +55,7 @@ public final class Sender {
     public Sender(Settings settings, Database database, Broker broker, Problems problems) {
         this.relay = settings.relay();
         this.database = database;
+        this.broker = broker;
         upkeep = new Upkeep("upkeep", 2, problems);
         home = new Home(database, upkeep.executor());
         preparer = new Preparer(settings, broker, problems);
@@ -61,22 +69,41 @@ public final class Sender {
         upkeep.repeat("Sweeping old markers", Duration.ofMinutes(10), cleaner::sweep);
     }
 
-    public void publish(Transaction transaction, Encoded encoded) throws SQLException {
+    public void publish(Transaction transaction, List<Encoded> messages) throws SQLException {
         if (transaction.connection().getAutoCommit()) {
             throw new TallyException("The connection is in auto-commit mode, so it has no transaction to publish in.");
         }
         Sql sql = database.in(transaction);
-        String derivedFrom = transaction.nextDerivation(encoded.message());
         transaction.verifyBy(unused -> sql.verifyNotAborted());
         if (relay) {
-            new RelayTable(sql).insert(encoded, derivedFrom);
+            for (Encoded encoded : messages) {
+                new RelayTable(sql).insert(encoded, transaction.nextDerivation(encoded.message()));
+            }
             return;
         }
+        var converted = new ArrayList<Message>();
+        for (Encoded encoded : messages) {
+            converted.add(WireMessages.of(encoded, transaction.nextDerivation(encoded.message())));
+        }
+        for (List<Message> batch : WireMessages.batches(converted)) {
+            prepare(transaction, sql, batch);
+        }
+    }
+
+    /** Sends a message without a transaction. The request's id keeps a retry from storing it twice. */
+    public void send(Encoded encoded) {
+        var request = SendRequest.newBuilder()
+                .setRequestId(UUID.randomUUID().toString())
+                .addMessages(WireMessages.of(encoded, ""));
+        Broker.await(broker.startPublish(BrokerGrpc.getSendMethod(), request.build()));
+    }
+
+    private void prepare(Transaction transaction, Sql sql, List<Message> batch) throws SQLException {
         if (open.size() >= HALVES_MAX) {
             throw new TallyException("The open transactions have " + HALVES_MAX + " messages. Commit more often.");
         }
         checks.notePrepare();
-        Half half = preparer.prepare(encoded, derivedFrom, home.idOf(sql));
+        Half half = preparer.prepare(batch, home.idOf(sql));
         open.add(half.id());
         transaction.whenEnded(() -> {
             ended.submit(half);

@@ -116,12 +116,14 @@ public final class Database {
     }
 
     private static Restore begin(Sql sql) throws SQLException {
-        String isolation = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE";
+        // Druid's parser refuses a comma before READ WRITE, and MySQL requires one, so there it is a second statement.
+        String isolation = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
         if (sql.isPostgres()) {
-            sql.execute(isolation + "; SET LOCAL lock_timeout = '1s'");
+            sql.executeTogether(isolation + " READ WRITE", "SET LOCAL lock_timeout = '1s'");
             return () -> {};
         }
         sql.execute(isolation);
+        sql.execute("SET TRANSACTION READ WRITE");
         sql.execute("START TRANSACTION");
         Sql.Row settings = sql.row("SELECT @@read_only, @@innodb_lock_wait_timeout");
         if (!settings.text(0).matches("0|OFF")) {

@@ -2,11 +2,12 @@ package tallymq.internal.tables;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.dynatrace.hash4j.hashing.HashValue128;
+import com.dynatrace.hash4j.hashing.Hashing;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.stream.Collectors;
-import net.openhft.hashing.LongTupleHashFunction;
 
 /**
  * The rows of tallymq_pruned, and the pruner's lease. A queue's horizon is a time: the group had finished every message
@@ -74,7 +75,7 @@ public record Horizons(Sql sql, String group, String topic) {
 
     /** This inbox row tells a consumer on MySQL who may not read tallymq_pruned that pruning has run. */
     private String noticeId() {
-        long[] hash = LongTupleHashFunction.xx128().hashBytes((group + " " + topic).getBytes(UTF_8));
-        return "%016x%016x".formatted(hash[1], hash[0]);
+        HashValue128 hash = Hashing.xxh3_128().hashBytesTo128Bits((group + " " + topic).getBytes(UTF_8));
+        return "%016x%016x".formatted(hash.getMostSignificantBits(), hash.getLeastSignificantBits());
     }
 }

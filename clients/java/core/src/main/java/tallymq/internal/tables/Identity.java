@@ -2,10 +2,10 @@ package tallymq.internal.tables;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import com.dynatrace.hash4j.hashing.Hashing;
 import java.sql.SQLException;
 import java.util.HashMap;
 import java.util.HexFormat;
-import net.openhft.hashing.LongHashFunction;
 
 /**
  * Where a connection finds the tables.
@@ -37,7 +37,7 @@ public record Identity(String name, String id, String key) {
     }
 
     static String hash(String text) {
-        return HexFormat.of().toHexDigits(LongHashFunction.xx().hashBytes(text.getBytes(UTF_8)));
+        return HexFormat.of().toHexDigits(Hashing.xxh64().hashBytesToLong(text.getBytes(UTF_8)));
     }
 
     /** The members of a multi-primary cluster count as one server. */

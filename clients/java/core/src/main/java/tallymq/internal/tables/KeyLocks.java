@@ -72,7 +72,7 @@ public record KeyLocks(Sql sql, String group, String topic) {
     private long watermarkAtSerializable(long queue) throws SQLException {
         sql.execute("SAVEPOINT tallymq_watermark");
         long watermark = raise(WATERMARK + queue, queue, 0).get(0).number(0);
-        sql.execute("ROLLBACK TO SAVEPOINT tallymq_watermark; RELEASE SAVEPOINT tallymq_watermark");
+        sql.executeTogether("ROLLBACK TO SAVEPOINT tallymq_watermark", "RELEASE SAVEPOINT tallymq_watermark");
         return watermark;
     }
 

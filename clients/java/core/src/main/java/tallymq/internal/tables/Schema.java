@@ -42,7 +42,7 @@ public record Schema(Sql sql) {
         if (sql.isPostgres() && !pending().isEmpty()) {
             // The lock's key is "tallymq", as in the other libraries. Processes that start together take turns.
             sql.execute("SET LOCAL lock_timeout = '25s'");
-            sql.execute("SELECT pg_advisory_xact_lock(x'74616c6c796d71'::bigint)");
+            sql.execute("SELECT pg_advisory_xact_lock(" + 0x74616c6c796d71L + ")");
             sql.execute("SET LOCAL lock_timeout = '1s'");
             sql.execute("""
                     SELECT set_config('search_path',

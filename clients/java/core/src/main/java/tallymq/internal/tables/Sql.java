@@ -38,14 +38,18 @@ public record Sql(Connection connection, boolean isPostgres) {
 
     /** Gives the transaction a mark that is lost when the transaction ends. */
     public void mark() throws SQLException {
-        execute(isPostgres ? "SET LOCAL tallymq.open = '1'; SAVEPOINT tallymq_open" : "SAVEPOINT tallymq_open");
+        if (isPostgres) {
+            executeTogether("SET LOCAL tallymq.open = '1'", "SAVEPOINT tallymq_open");
+        } else {
+            execute("SAVEPOINT tallymq_open");
+        }
     }
 
     /** Fails unless the transaction still has its mark, so that COMMIT will keep all of its work. */
     public void verifyMark() throws SQLException {
         if (!isPostgres) {
             execute("RELEASE SAVEPOINT tallymq_open");
-        } else if (!exists("SELECT 1 WHERE current_setting('tallymq.open', true) = '1'")) {
+        } else if (!row("SELECT current_setting('tallymq.open', true)").text(0).equals("1")) {
             throw new SQLException("The transaction has ended early.");
         }
     }
@@ -102,9 +106,9 @@ public record Sql(Connection connection, boolean isPostgres) {
     public void limitStatements(long timeoutMs) throws SQLException {
         if (isPostgres) {
             String query = """
-                    SELECT set_config('statement_timeout', ?::text, true)
-                    WHERE EXTRACT(EPOCH FROM current_setting('statement_timeout')::interval) * 1000 NOT BETWEEN 1 AND ?""";
-            rows(query, timeoutMs, timeoutMs);
+                    SELECT set_config('statement_timeout', CAST(CAST(LEAST(?, NULLIF(
+                      EXTRACT(EPOCH FROM current_setting('statement_timeout')::interval) * 1000, 0)) AS bigint) AS text), true)""";
+            rows(query, timeoutMs); // A shorter limit stays. Without one, the setting is 0, and LEAST skips its NULL.
         }
     }
 
@@ -127,6 +131,16 @@ public record Sql(Connection connection, boolean isPostgres) {
     void execute(String text) throws SQLException {
         try (var statement = connection.createStatement()) {
             statement.execute(text);
+        }
+    }
+
+    /** Takes one round trip on PostgreSQL. Druid's wall filter would refuse the statements in one string. */
+    void executeTogether(String... texts) throws SQLException {
+        try (var statement = connection.createStatement()) {
+            for (String text : texts) {
+                statement.addBatch(text);
+            }
+            statement.executeBatch();
         }
     }
 

@@ -57,6 +57,10 @@ public final class SqlErrors {
             text = "A table of TallyMQ is missing. Run `tallymq migrate`, or set tallymq.create-tables: ";
         } else if (isForbidden(error)) {
             text = "TallyMQ needs SELECT, INSERT, UPDATE and DELETE on its tables: ";
+        } else if (String.valueOf(error.getMessage()).startsWith("sql injection violation")) {
+            text = "Druid's wall filter has refused a statement of TallyMQ, which needs savepoints. Set "
+                    + "spring.datasource.druid.filter.wall.enabled and, under filter.wall.config, "
+                    + "none-base-statement-allow to true. On PostgreSQL, create the tables with `tallymq migrate`: ";
         }
         return new TallyException(text + Causes.describe(error), error);
     }

@@ -2,8 +2,10 @@ package tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.io.IOException;
+import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
@@ -24,7 +26,10 @@ class TestModeTest {
     record Order(String item) {}
 
     @EnableAutoConfiguration(
-            excludeName = "org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration")
+            excludeName = {
+                "org.springframework.boot.autoconfigure.orm.jpa.HibernateJpaAutoConfiguration",
+                "org.springframework.boot.autoconfigure.data.jpa.JpaRepositoriesAutoConfiguration"
+            })
     static class Application {}
 
     static class Shop {
@@ -61,7 +66,24 @@ class TestModeTest {
                 status.setRollbackOnly();
             });
             assertThat(tally.published()).isEmpty();
+            assertThatThrownBy(() -> context.getBean(TransactionTemplate.class).executeWithoutResult(status -> {
+                        tally.publishAll(List.of(parcel, parcel));
+                        tally.sendWithoutTransaction(parcel);
+                        catchThrowable(() -> tally.publish("parcels", null, "no key"));
+                    }))
+                    .hasMessageContaining("a publish in it has failed");
+            assertThat(tally.published()).containsExactly(parcel);
         }
+    }
+
+    @Test
+    void theStarterCanBeTurnedOff() {
+        var runner =
+                new ApplicationContextRunner().withConfiguration(AutoConfigurations.of(TallyAutoConfiguration.class));
+        runner.withPropertyValues("tallymq.enabled=false")
+                .run(context -> assertThat(context).hasNotFailed().doesNotHaveBean(Tally.class));
+        runner.withPropertyValues("tallymq.enabled=flase")
+                .run(context -> assertThat(context).getFailure().hasStackTraceContaining("flase"));
     }
 
     @Test

@@ -1,0 +1,143 @@
+package tests;
+
+import static org.assertj.core.api.Assertions.assertThat;
+
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.LinkedBlockingQueue;
+import javax.sql.DataSource;
+import org.hibernate.context.spi.CurrentTenantIdentifierResolver;
+import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.Test;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
+import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
+import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
+import programs.Services;
+import tallymq.Delivery;
+import tallymq.ListenerInterceptor;
+import tallymq.spring.TallyListener;
+
+/** Interceptors, in applications that choose a tenant for each thread. */
+class TenantTest {
+    private static final ThreadLocal<String> TENANT = new ThreadLocal<>();
+    private static final String TOO_LATE = "Choose it in a ListenerInterceptor";
+
+    @AutoClose
+    private final Logs logs = new Logs();
+
+    static class Routing extends AbstractRoutingDataSource {
+        Routing(DataSource main, DataSource acme) {
+            setTargetDataSources(Map.of("acme", acme));
+            setDefaultTargetDataSource(main);
+        }
+
+        @Override
+        protected Object determineCurrentLookupKey() {
+            return TENANT.get();
+        }
+    }
+
+    static class Invoicing extends ListenerTest.Recording {
+        @TallyListener(topic = "${topic}")
+        void receive(Delivery delivery) {
+            db.update("INSERT INTO invoice VALUES (?)", delivery.attempt());
+            if (delivery.attempt() == 1) {
+                throw new IllegalStateException("not yet");
+            }
+        }
+    }
+
+    @Test
+    void anInterceptorChoosesTheDatabaseOfTheRowsAndTheInboxAndOutlastsTheCommit() throws Exception {
+        var main = new DriverManagerDataSource(App.URL);
+        new JdbcTemplate(main).execute("CREATE DATABASE acme");
+        var acme = new JdbcTemplate(new DriverManagerDataSource(App.URL.replaceFirst("/\\w+\\?", "/acme?")));
+        try {
+            new App(acme.getDataSource(), false).start().close();
+            acme.execute("CREATE TABLE invoice (attempt INT)");
+            assertRouted(new Routing(main, acme.getDataSource()), acme);
+        } finally {
+            new JdbcTemplate(main).execute("DROP DATABASE acme" + (App.ON_POSTGRES ? " WITH (FORCE)" : ""));
+        }
+        assertThat(logs.has(TOO_LATE)).isFalse();
+    }
+
+    private static void assertRouted(Routing pool, JdbcTemplate acme) throws Exception {
+        var committed = new LinkedBlockingQueue<List<Integer>>();
+        ListenerInterceptor interceptor = (delivery, invocation) -> {
+            TENANT.set(delivery.headers().get("tenant"));
+            try {
+                invocation.proceed();
+            } finally {
+                TENANT.remove();
+                committed.add(acme.queryForList("SELECT attempt FROM invoice", Integer.class));
+            }
+        };
+        var app = new App(pool, false, "tallymq.listener.min-backoff=10ms");
+        app.context.registerBean(ListenerInterceptor.class, () -> interceptor);
+        try (App started = app.start(ListenerTest.Calls.class, Invoicing.class)) {
+            app.send(app.message("A").withHeader("tenant", "acme"));
+            assertThat(App.take(committed)).isEmpty();
+            assertThat(App.take(committed)).containsExactly(2);
+            assertThat(acme.queryForList("SELECT 1 FROM tallymq_inbox")).hasSize(1);
+            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_turn WHERE topic = ?", app.name))
+                    .isEmpty();
+        }
+    }
+
+    @Test
+    void routingWithoutAnInterceptorOrWithPruningIsWarnedOf() {
+        var main = new DriverManagerDataSource(App.URL);
+        new App(new Routing(main, main), false, "tallymq.keep-inbox=1d").start(App.Collector.class).close();
+        assertThat(logs.has(TOO_LATE)).isTrue();
+        assertThat(logs.has("prunes only the default database")).isTrue();
+    }
+
+    @Test
+    void routingBesideTheManagerIsWarnedOf() {
+        var app = new App();
+        app.context.registerBean(Routing.class, () -> new Routing(app.db.getDataSource(), app.db.getDataSource()));
+        app.start(App.Collector.class).close();
+        assertThat(logs.has("commits without the inbox row")).isTrue();
+    }
+
+    static class Resolving implements BeanPostProcessor, CurrentTenantIdentifierResolver<String> {
+        @Override
+        public Object postProcessBeforeInitialization(Object bean, String name) {
+            if (bean instanceof LocalContainerEntityManagerFactoryBean factory) {
+                factory.getJpaPropertyMap().put("hibernate.tenant_identifier_resolver", this);
+            }
+            return bean;
+        }
+
+        @Override
+        public String resolveCurrentTenantIdentifier() {
+            return "main";
+        }
+
+        @Override
+        public boolean validateExistingCurrentSessions() {
+            return false;
+        }
+    }
+
+    @Test
+    void hibernatesTenantsWithoutAnInterceptorAreWarnedOf() {
+        new App(Services.pool(App.URL, 2), true).start(Resolving.class, App.Collector.class).close();
+        assertThat(logs.has(TOO_LATE)).isTrue();
+    }
+
+    @Test
+    void anInterceptorCannotLendItsTransaction() throws Exception {
+        var app = new App();
+        ListenerInterceptor interceptor = (delivery, invocation) ->
+                app.transactions().executeWithoutResult(status -> App.unchecked(invocation::proceed));
+        app.context.registerBean(ListenerInterceptor.class, () -> interceptor);
+        try (App started = app.start(App.Collector.class)) {
+            app.send(app.message("A"));
+            App.await("bad health", () -> app.health().contains("An interceptor holds a transaction"));
+        }
+    }
+}
