@@ -140,9 +140,10 @@ demo-cluster: .venv/installed ## Transfers on three nodes, PostgreSQL and MariaD
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.transfers $(if $(LONG),--long)
 
 # LONG=1: 100,000 transfers and 504 kills.
-bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay; GO or JAVA=teller or clerk)
+bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=outbox or relay; GO, JAVA or NODE=teller or clerk)
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.workloads.two_banks $(if $(LONG),--long) $(if $(MODE),--mode $(MODE)) \
-		$(if $(filter command line,$(origin GO)),--go $(GO)) $(if $(filter command line,$(origin JAVA)),--java $(JAVA))
+		$(if $(filter command line,$(origin GO)),--go $(GO)) $(if $(filter command line,$(origin JAVA)),--java $(JAVA)) \
+		$(if $(filter command line,$(origin NODE)),--node $(NODE))
 
 # Each file runs in one process, so that its tests share their servers.
 PYTEST := $(BIN)/python -m pytest
@@ -352,7 +353,7 @@ bench-compare: .venv/installed ## Compare two runs: make bench-compare A=old.jso
 clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	rm -rf clients/java/{.,core,starter}/target tests/clients/java/*/target tests/proto/java/target
-	rm -rf examples/go/bank examples/java/target examples/spring/target examples/node/{node_modules,dist,*/generated} tests/examples/schema_tools/node_modules
+	rm -rf examples/go/bank examples/java/target examples/spring/target clients/node/{node_modules,dist,build,*/generated} tests/examples/schema_tools/node_modules
 	rm -rf tests/rocketmq/java/target tests/rocketmq/remoting/*/target tests/rocketmq/node/node_modules benchmarks/rocketmq/*/target
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +
 

@@ -14,20 +14,21 @@ from itertools import islice
 import pytest
 
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.examples.test_other_languages import RUN_S, Program
 from tests.proto.generating import go_module
-from tests.support import toolchains
+from tests.support import nodejs, toolchains
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.programs import program_path
+from tests.support.running import Program
 from tests.support.tcp_proxy import TcpProxy
-from tests.support.toolchains import EXAMPLES, ROOT
+from tests.support.toolchains import ROOT
 
 SAMPLES = {
     "go": ROOT / "tests/proto/go/channel/main.go",
     "java": ROOT / "tests/proto/java/src/main/java/bank/Nodes.java",
-    "js": EXAMPLES / "node/src/tallymq/broker.ts",
+    "js": nodejs.PACKAGE / "test/channel.ts",
 }
+RUN_S = 120
 QUIET_S = 55
 """Five pings. A server that finds them too frequent closes the connection at the fourth."""
 JAVA = """package bank;
@@ -44,15 +45,6 @@ public class Probe {
     }
   }
 }"""
-NODE = f"""import {{ BrokerConnection }} from "{EXAMPLES}/node/dist/src/tallymq/broker.js";
-const broker = new BrokerConnection().client;
-for (;; await new Promise((resolve) => setTimeout(resolve, 1000))) {{
-  try {{
-    for await (const check of broker.checks({{ producerGroup: "node" }})) console.log(check.id);
-  }} catch (error) {{
-    console.log("broken", error.message);
-  }}
-}}"""
 PYTHON = """import os, time, grpc
 from tallymq.proto import broker_pb2, broker_pb2_grpc
 options = {"grpc.service_config": '{"loadBalancingConfig": [{"round_robin": {}}]}', "grpc.keepalive_time_ms": 10_000,
@@ -81,11 +73,10 @@ def build_clients(folder):
     classes = toolchains.compile_maven(ROOT / "tests/proto/java")
     (folder / "Probe.java").write_text(JAVA, "utf-8")
     toolchains.run(folder, "javac", "-cp", classes, "-d", ".", "Probe.java")
-    toolchains.build_node()
     return {
         "go": [folder / "channel"],
         "java": [program_path("java"), *toolchains.QUICK_JVM, "-cp", f"{classes}:{folder}", "bank.Probe"],
-        "node": [program_path("node"), "--input-type=module", "--eval", NODE],
+        "node": nodejs.program("channel"),
         "python": [sys.executable, "-P", "-c", PYTHON],
     }
 

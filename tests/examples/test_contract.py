@@ -1,6 +1,4 @@
-"""The SQL of the sending and receiving contracts is what the example runs, and it agrees with the SDK's cleanup."""
-
-import re
+"""The SQL of the receiving contract agrees with the SDK's cleanup."""
 
 import pytest
 
@@ -10,22 +8,8 @@ from tallymq._inbox.sql import key_locks
 from tallymq.databases import schema
 from tests.support import contract
 from tests.support.servers import Postgres
-from tests.support.toolchains import NODE_EXAMPLE, ROOT
 
 HOUR_MS = 3_600_000
-
-
-def test_the_example_runs_the_statements_of_the_manual_and_no_others():
-    code = "".join(path.read_text("utf-8") for path in NODE_EXAMPLE.glob("src/tallymq/*.ts"))
-    found = {name.lower(): sql.split() for name, sql in re.findall(r"const ([A-Z_]+) = `(.*?)`", code, re.DOTALL)}
-    wanted = contract.STATEMENTS | contract.statements_of(ROOT / "docs/table-sql.md")
-    assert found == {name: sql.split() for name, sql in wanted.items()}
-
-
-def test_the_guide_shows_the_examples_code():
-    blocks = re.findall(r"```ts\n(.*?)```", contract.PAGE.read_text("utf-8"), re.DOTALL)
-    for block, source in zip(blocks, ("src/bank.ts", "orms/drizzle.ts", "orms/prisma.ts"), strict=True):
-        assert block in (NODE_EXAMPLE / source).read_text("utf-8")
 
 
 @pytest.fixture(scope="module")

@@ -1,10 +1,9 @@
-"""The relay's guide works as written: with psql, a trigger and the Node.js example."""
+"""The relay's guide works as written: with psql and a trigger."""
 
 import os
 import re
 import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 import pytest
@@ -22,15 +21,9 @@ def blocks(language: str) -> list[str]:
     return re.findall(rf"```{language}\n(.*?)```", GUIDE, re.DOTALL)
 
 
-def test_the_guide_shows_the_examples_code() -> None:
-    block = blocks("js")[0]
-    assert textwrap.indent(block, "  ") in (toolchains.EXAMPLES / "node/src/bank.ts").read_text("utf-8")
-
-
 @pytest.mark.needs_postgres
-@pytest.mark.needs_npm
 @pytest.mark.soak
-def test_psql_a_trigger_and_node_publish_with_an_insert(tmp_path: Path) -> None:
+def test_psql_and_a_trigger_publish_with_an_insert(tmp_path: Path) -> None:
     with Postgres() as postgres, Cluster.create(tmp_path, node_count=1) as cluster:
         cluster.start()
         for topic in ("transfers", "accounts"):
@@ -43,10 +36,10 @@ def test_psql_a_trigger_and_node_publish_with_an_insert(tmp_path: Path) -> None:
         environment = os.environ | {"TALLYMQ_SERVER": cluster.addresses, "DATABASE_URL": postgres.url}
         with subprocess.Popen([sys.executable, "-m", "tallymq.cli", "relay", postgres.url], env=environment) as relay:
             try:
-                node = [*toolchains.build_node(), "insert", "lilei", "hanmeimei", "5"]
-                subprocess.run(node, env=environment, timeout=120, check=True)
+                debit = "UPDATE account SET balance = balance - 5 WHERE id = 'lilei'"
+                subprocess.run(psql, input=debit, text=True, timeout=120, check=True)
                 with Seen(cluster, "transfers") as transfers, Seen(cluster, "accounts") as changes:
-                    assert transfers.wait(2) == [{"to": "hanmeimei", "amount": amount} for amount in (100, 5)]
+                    assert transfers.wait(1) == [{"to": "hanmeimei", "amount": 100}]
                     (change,) = changes.wait(1)
                     assert change == {"old": {"id": "lilei", "balance": 1000}, "new": {"id": "lilei", "balance": 995}}
             finally:

@@ -11,7 +11,6 @@ from tests.support.programs import program_path
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLES = ROOT / "examples"
-NODE_EXAMPLE = EXAMPLES / "node"
 OFFLINE_PRISMA = {"CHECKPOINT_DISABLE": "1", "PRISMA_SCHEMA_ENGINE_BINARY": "/bin/false"}
 """Keeps Prisma from looking for updates, and from downloading an engine that only its migrations need."""
 GO_LIBRARY = ROOT / "clients" / "go"
@@ -79,21 +78,6 @@ def compile_maven(project: Path) -> str:
 def class_path(project: Path) -> str:
     """Return the class path of a compiled Maven project."""
     return f"{project}/target/classes:{project}/target/dependency/*"
-
-
-def build_node(script: str = "build") -> list[str]:
-    """Run a build script of the Node.js example, unless its output is current, and return the bank's command."""
-    install_npm(NODE_EXAMPLE)
-    sources = [
-        path for pattern in ("*.json", "src/*.ts", "src/tallymq/*", "orms/*.*") for path in NODE_EXAMPLE.glob(pattern)
-    ]
-    changed = max(path.stat().st_mtime for path in (*sources, ROOT / "proto/broker.proto"))
-    stamp = NODE_EXAMPLE / "dist" / f"{script}.done"
-    with exclusive("node"):
-        if not stamp.exists() or stamp.stat().st_mtime < changed:
-            run(NODE_EXAMPLE, "npm", "run", script, **OFFLINE_PRISMA)
-            stamp.touch()
-    return [program_path("node"), str(NODE_EXAMPLE)]
 
 
 def install_npm(project: Path) -> None:

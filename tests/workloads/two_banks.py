@@ -3,7 +3,7 @@
 `make bank` runs 10,000 transfers; `make bank LONG=1` runs 100,000 with 504 kills. MODE=outbox or MODE=relay makes
 both banks send in that way and receive with group commit. Except with the relay, a quarter of the transfers are sagas,
 which are refunded if the account is closed or the credit times out. GO=teller, GO=clerk or GO=both puts the Go
-library at that end of both banks, and leaves out the sagas. JAVA does the same with the Java library.
+library at that end of both banks, and leaves out the sagas. JAVA and NODE do the same with their libraries.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from typing import IO
 
 from tallymq import Tally
 from tallymq.cli.exits import Exit
-from tests.support import java
+from tests.support import java, nodejs
 from tests.support.programs import need_databases
 from tests.support.restartable import Restartable
 from tests.support.toolchains import GO_LIBRARY, go
@@ -34,7 +34,7 @@ PARTS = (*NODES, "producer", "consumer", "PostgreSQL", "MariaDB", "everything")
 MODES = ("half", "outbox", "relay")
 """How a bank sends. In any mode but the first, it also receives with group commit."""
 ROLES = {"teller": ("teller",), "clerk": ("clerk",), "both": ("teller", "clerk")}
-"""The programs of a bank that each value of GO or JAVA replaces."""
+"""The programs of a bank that each value of GO, JAVA or NODE replaces."""
 GROUP_COMMIT = 50
 RELAYS_EACH = 2
 WORKERS_EACH = 4
@@ -353,15 +353,18 @@ def run(
     modes: Sequence[str] = ("half", "half"),
     in_go: Sequence[str] = (),
     in_java: Sequence[str] = (),
+    in_node: Sequence[str] = (),
 ) -> Outcome:
     """Run the workload, in one mode per bank. `meddle` is called once all has settled. Raises TimeoutError."""
     chooser = random.Random(seed)
     with between_banks(folder) as place:
-        banks = Run(place, modes, sagas="relay" not in modes and not in_go and not in_java)
+        banks = Run(place, modes, sagas="relay" not in modes and not (in_go or in_java or in_node))
         if in_go:
             banks.use_go(in_go, folder)
         if in_java:
             banks.use_program(in_java, java.program("programs.Bank"))
+        if in_node:
+            banks.use_program(in_node, nodejs.program("bank"))
         # An audit reads every row, and would take the CPU from a large run.
         banks.watch.pause_s *= max(1, transfers / 10_000)
         return drive(banks, transfers, schedule(parts_of(modes), rounds, chooser), chooser, settle_s, meddle)
@@ -423,10 +426,12 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=None)
     parser.add_argument("--go", choices=ROLES, help="which programs use the Go library")
     parser.add_argument("--java", choices=ROLES, help="which programs use the Java library")
+    parser.add_argument("--node", choices=ROLES, help="which programs use the Node.js package")
     options = parser.parse_args()
     in_java = ROLES.get(options.java, ())
-    if "teller" in in_java and options.mode == "outbox":
-        parser.error("the teller in Java has no outbox shipper")
+    in_node = ROLES.get(options.node, ())
+    if "teller" in (*in_java, *in_node) and options.mode == "outbox":
+        parser.error("the tellers in Java and Node.js have no outbox shipper")
     in_go = ROLES.get(options.go, ())
     if "teller" in in_go and options.mode != "half":
         parser.error("the teller in Go sends only half messages")
@@ -444,6 +449,7 @@ def main() -> int:
             modes=[options.mode] * 2,
             in_go=in_go,
             in_java=in_java,
+            in_node=in_node,
         )
     return report(outcome)
 

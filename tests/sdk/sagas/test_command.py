@@ -17,7 +17,7 @@ from tests.cli.conftest import _clean_environment, bare  # noqa: F401 - fixtures
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
 from tests.sdk.sagas.conftest import ONCE, REPLIES, WAIT_S, step
-from tests.support import toolchains
+from tests.support import nodejs
 from tests.support.ports import free_port
 from tests.support.waiting import wait_for
 
@@ -133,7 +133,7 @@ def test_retry_ends_stuck_sagas(saga, cluster, path, monkeypatch):
 @pytest.mark.long
 def test_the_example_refunds_a_transfer_and_cancels_an_order(tmp_path):
     path = tmp_path / "bank.db"
-    command = [sys.executable, str(toolchains.EXAMPLES / "python/sagas.py"), "memory://", f"sqlite:///{path}"]
+    command = [sys.executable, str(nodejs.EXAMPLES / "python/sagas.py"), "memory://", f"sqlite:///{path}"]
     said = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True).stdout
     assert sorted(said.splitlines()) == [
         "from-hanmeimei was confirmed",
@@ -164,7 +164,7 @@ def test_a_participant_in_javascript(cluster, postgres, path, tmp_path):
         for topic in ("credits", "credits.undo", "fees", transfer.reply_topic):
             cluster.create_topic(topic)
         tally.start()
-        with subprocess.Popen([*toolchains.build_node(), "saga"], env=environment, stdout=output) as program:
+        with subprocess.Popen(nodejs.program("saga"), env=environment, stdout=output) as program:
             try:
                 for name, payee, amount in (("paid", "it", 100), ("closed", "nobody", 1), ("undone", "it", 7)):
                     with contextlib.closing(sqlite3.connect(path, timeout=30)) as db, tally.transaction(db) as tx:
@@ -178,7 +178,7 @@ def test_a_participant_in_javascript(cluster, postgres, path, tmp_path):
                     tally.publish(topic, late.body, headers=headers)
                     wait_for(phase, lambda number=number: said.read_text().count("late compensated") == number)
                 for topic in ("credits", "credits.undo"):
-                    tally.admin.reset_group("bank-b", topic, to="earliest")
+                    tally.admin.reset_group("bank-b", topic, to="earliest", reapply=True)
                 wait_for("the repeats", lambda: len(said.read_text().splitlines()) >= 12)
             finally:
                 program.kill()

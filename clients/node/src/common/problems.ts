@@ -1,0 +1,65 @@
+import type { Logger } from "../types.js";
+import { now } from "./time.js";
+
+const REPEAT_AFTER_MS = 60_000;
+const CAUSES_MAX = 8;
+
+/** Returns an error and the errors that it wraps. Drizzle, TypeORM and Prisma each have their own field for that. */
+export function causesOf(error: unknown): Record<string, unknown>[] {
+  const causes: Record<string, unknown>[] = [];
+  let next = error;
+  while (typeof next === "object" && next !== null && causes.length < CAUSES_MAX) {
+    const cause = next as Record<string, unknown>;
+    causes.push(cause);
+    next = cause.cause ?? cause.driverError ?? cause.driverAdapterError ?? cause.meta;
+  }
+  return causes;
+}
+
+/** Returns one line about an error. */
+export function describe(error: unknown): string {
+  // Drizzle's own message lists the statement's parameters, which may be the contents of a message.
+  const cause = causesOf(error).find((each) => !("params" in each && each.cause));
+  const text = cause ? cause.message || cause.code || cause.name || "an object that is no Error" : error;
+  return String(text).replace(/\s+/g, " ").trim();
+}
+
+/** Logs what goes wrong in the background, and remembers what is still failing for the health state. */
+export class Problems {
+  readonly #logger: Logger;
+  readonly #failing = new Map<string, string>();
+  readonly #loggedAt = new Map<string, number>();
+
+  constructor(logger: Logger) {
+    this.#logger = logger;
+  }
+
+  get current(): string[] {
+    return [...this.#failing].map(([activity, cause]) => `${activity} fails: ${cause}`);
+  }
+
+  /** Marks the activity as failing until `clear`. */
+  report(activity: string, error: unknown): void {
+    this.#failing.set(activity, describe(error));
+    this.logRarely("error", `${activity} fails, and is being retried`, describe(error));
+  }
+
+  clear(activity: string): void {
+    this.#failing.delete(activity);
+  }
+
+  /** Logs an event at most once a minute. Only the detail may vary, because each event is remembered. */
+  logRarely(level: keyof Logger, event: string, detail: string): void {
+    if (now() - (this.#loggedAt.get(event) ?? -Infinity) < REPEAT_AFTER_MS) return;
+    this.#loggedAt.set(event, now());
+    this.log(level, `${event}: ${detail}`);
+  }
+
+  log(level: keyof Logger, text: string, ...thrown: [unknown?]): void {
+    try {
+      this.#logger[level](`TallyMQ: ${text}`, ...thrown);
+    } catch {
+      // A broken logger must not end a background loop.
+    }
+  }
+}

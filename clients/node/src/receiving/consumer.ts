@@ -1,0 +1,184 @@
+import { setMaxListeners } from "node:events";
+import type { Broker } from "../broker/broker.js";
+import type { Received } from "../broker/protocol.js";
+import type { Problems } from "../common/problems.js";
+import type { Subscription } from "../common/settings.js";
+import { now, sleep, within } from "../common/time.js";
+import type { Publisher } from "../sending/publisher.js";
+import type { Database } from "../tables/database.js";
+import { Applier, type Outcome } from "./applier.js";
+import { Backlog } from "./backlog.js";
+import { FailureLog } from "./failure-log.js";
+import type { Gate } from "./gate.js";
+import { Inbox } from "./inbox.js";
+import { Leases } from "./leases.js";
+
+const RECEIVE_WAIT_MS = 5_000;
+const OUTAGE_PAUSE_MS = 1_000;
+/** At a stop, a reply that is on its way gets this time to arrive, so that its messages can be given back. */
+const LAST_REPLY_MS = 250;
+const SLOW_AFTER_LEASES = 4;
+
+/** What the consumers of one client share. */
+export interface Shared<Tx> {
+  readonly broker: Broker;
+  readonly database: Database<Tx>;
+  readonly publisher: Publisher<Tx>;
+  readonly gate: Gate;
+  readonly problems: Problems;
+}
+
+/** Leases the messages of one group and topic, and passes them to workers. */
+export class Consumer<Tx> {
+  readonly #name: string;
+  /** The activity that an outage marks as failing. */
+  readonly #handling: string;
+  readonly #inbox: Inbox;
+  readonly #applier: Applier<Tx>;
+  readonly #backlog: Backlog;
+  readonly #leases: Leases;
+  readonly #failures: FailureLog;
+  /** No further handler begins. */
+  readonly #stopping = new AbortController();
+  /** The last Receive is cancelled. */
+  readonly #deaf = new AbortController();
+  /** The running handlers may no longer commit. */
+  readonly #abandoned = new AbortController();
+  #fetching: Promise<unknown> = Promise.resolve();
+
+  constructor(
+    private readonly subscription: Subscription<Tx>,
+    private readonly shared: Shared<Tx>,
+  ) {
+    const { group, topic, concurrency, leaseMs } = subscription;
+    const { broker, database, publisher, problems } = shared;
+    this.#name = `${topic} for ${group}`;
+    this.#handling = `Handling ${this.#name}`;
+    this.#inbox = new Inbox(group, topic, database, problems);
+    this.#applier = new Applier(subscription, database, this.#inbox, publisher, problems);
+    this.#backlog = new Backlog(concurrency);
+    this.#leases = new Leases(broker, leaseMs, problems);
+    this.#failures = new FailureLog(group, problems);
+    setMaxListeners(0, this.#stopping.signal, this.#abandoned.signal); // Each worker and handler may listen.
+  }
+
+  /** Makes a first call, so that the start learns of a missing table, topic or grant. */
+  async verify(): Promise<void> {
+    await this.#inbox.requireTables();
+    await this.#fetch(1, 0);
+  }
+
+  run(): void {
+    this.#fetching = this.#fetchUntilStopped();
+    void this.#leases.renewUntil(this.#abandoned.signal);
+    void this.#warnOfSlowHandlers();
+    for (let worker = 0; worker < this.subscription.concurrency; worker++) void this.#work();
+  }
+
+  /** Gives back the waiting messages, waits for running handlers, and then gives back theirs too. */
+  async stop(timeoutMs: number): Promise<void> {
+    const backlog = this.#backlog;
+    this.#stopping.abort();
+    backlog.changed.notify();
+    this.#leases.release(backlog.removeWaiting());
+    const lastReply = within(LAST_REPLY_MS, this.#fetching).then(() => this.#deaf.abort());
+    await Promise.all([lastReply, backlog.changed.until(() => backlog.running.size === 0, timeoutMs)]);
+    this.#abandoned.abort();
+    if (backlog.running.size > 0) {
+      const text = `${backlog.running.size} handlers of ${this.#name} have not ended in time, and will not commit.`;
+      this.shared.problems.log("warn", text);
+      this.#leases.release([...backlog.running.keys()]);
+    }
+  }
+
+  /** Waits until the broker has each outcome. */
+  flush(): Promise<void> {
+    return this.#leases.untilSettled();
+  }
+
+  async #fetchUntilStopped(): Promise<void> {
+    const activity = `Receiving ${this.#name}`;
+    const stopping = this.#stopping.signal;
+    const room = () => Math.min(this.#backlog.room, this.#leases.room);
+    while (!stopping.aborted) {
+      try {
+        const count = room();
+        if (count > 0) {
+          await this.#fetch(count, RECEIVE_WAIT_MS);
+          this.shared.problems.clear(activity);
+        } else {
+          await this.#backlog.changed.until(() => room() > 0 || stopping.aborted, OUTAGE_PAUSE_MS);
+        }
+      } catch (error) {
+        if (!stopping.aborted) this.shared.problems.report(activity, error);
+        await sleep(OUTAGE_PAUSE_MS, stopping);
+      }
+    }
+  }
+
+  async #fetch(maxMessages: number, waitMs: number): Promise<void> {
+    const { topic, group, leaseMs } = this.subscription;
+    const options = { decompress: true, refundExpired: true, manualAttempts: true };
+    const request = { topic, consumerGroup: group, maxMessages, waitMs, leaseMs, ...options };
+    const { messages } = await this.shared.broker.call("Receive", request, waitMs, this.#deaf.signal);
+    // After an outage, another process may have taken the messages, so that no outcome here would end the problem.
+    if (messages.length === 0 && this.#backlog.running.size === 0) this.shared.problems.clear(this.#handling);
+    for (const message of messages) this.#leases.hold(message);
+    if (this.#stopping.signal.aborted) this.#leases.release(messages);
+    else this.#backlog.add(messages);
+  }
+
+  async #work(): Promise<void> {
+    const stopping = this.#stopping.signal;
+    while (!stopping.aborted) {
+      const message = this.#backlog.take();
+      if (message) {
+        const outcome = await this.#apply(message);
+        if (!this.#abandoned.signal.aborted) await this.#settle(message, outcome);
+        this.#backlog.finish(message);
+      } else {
+        await this.#backlog.changed.until(() => this.#backlog.hasWaiting || stopping.aborted);
+      }
+    }
+  }
+
+  /** Returns undefined if the handler has not begun. */
+  async #apply(message: Received): Promise<Outcome | undefined> {
+    const stopping = this.#stopping.signal;
+    const leave = await this.shared.gate.enter(message.suspect, this.subscription.leaseMs, stopping);
+    try {
+      if (stopping.aborted || (message.suspect && !(await this.#leases.beginAttempt(message)))) return undefined;
+      return await this.#applier.apply(message, this.#abandoned.signal);
+    } finally {
+      leave();
+    }
+  }
+
+  async #settle(message: Received, outcome: Outcome | undefined): Promise<void> {
+    if (!outcome || outcome.kind === "outage") {
+      if (outcome) this.shared.problems.report(this.#handling, outcome.error);
+      // A released message is due again at once.
+      await sleep(OUTAGE_PAUSE_MS, this.#stopping.signal);
+      this.#leases.release([message]);
+      return;
+    }
+    this.shared.problems.clear(this.#handling);
+    if (outcome.kind === "applied") {
+      this.#leases.acknowledge(message);
+    } else {
+      this.#failures.log(message, outcome.error);
+      this.#leases.fail(message, outcome.error);
+    }
+  }
+
+  /** Renewals would hide a handler that hangs, or whose connection has died in silence. */
+  async #warnOfSlowHandlers(): Promise<void> {
+    const { leaseMs } = this.subscription;
+    const event = `A handler of ${this.#name} is slow or stuck, and holds back its message`;
+    while (await sleep(leaseMs, this.#stopping.signal)) {
+      for (const [message, since] of this.#backlog.running) {
+        if (now() - since > SLOW_AFTER_LEASES * leaseMs) this.shared.problems.logRarely("warn", event, message.id);
+      }
+    }
+  }
+}

@@ -1,0 +1,41 @@
+import type { Received } from "../broker/protocol.js";
+import { describe, type Problems } from "../common/problems.js";
+import { now } from "../common/time.js";
+import { Reject, RetryLater } from "../errors.js";
+import { StaleDelivery } from "./inbox.js";
+
+/** The most errors in a window, so that a storm does not use up an error tracker's quota. */
+const ERRORS_MAX = 10;
+const WINDOW_MS = 60_000;
+
+/** Logs a consumer's failed attempts. A dead letter is an error, which is the level that error trackers report. */
+export class FailureLog {
+  #windowEnd = 0;
+  #deadLetters = 0;
+
+  constructor(
+    private readonly group: string,
+    private readonly problems: Problems,
+  ) {}
+
+  log({ id, topic, attempt, lastAttempt }: Received, error: unknown): void {
+    const subject = `Message ${id} of ${topic}`;
+    const isFinal = (error instanceof Reject || lastAttempt) && !(error instanceof StaleDelivery);
+    if (isFinal && this.#countDeadLetter() <= ERRORS_MAX) {
+      const note = this.#deadLetters === ERRORS_MAX ? " (further ones are warnings for up to a minute)" : "";
+      const text = `${subject} becomes a dead letter of group ${this.group} after attempt ${attempt}${note}`;
+      this.problems.log("error", `${text}: ${describe(error)}`, error);
+    } else if (isFinal || !(error instanceof RetryLater)) {
+      this.problems.log("warn", `${subject} has failed in group ${this.group}, attempt ${attempt}: ${describe(error)}`);
+    }
+  }
+
+  /** Returns the number of dead letters in the current window, including this one. */
+  #countDeadLetter(): number {
+    if (now() >= this.#windowEnd) {
+      this.#windowEnd = now() + WINDOW_MS;
+      this.#deadLetters = 0;
+    }
+    return ++this.#deadLetters;
+  }
+}

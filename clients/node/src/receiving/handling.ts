@@ -1,0 +1,56 @@
+import { Reject, RetryLater } from "../errors.js";
+import { HandlerRun, type Publisher } from "../sending/publisher.js";
+import { isConflict } from "../tables/failures.js";
+import { mark, unmark } from "../tables/mark.js";
+import type { Session } from "../tables/sql.js";
+
+const ENDED =
+  "The handler has ended its transaction, or caught an SQL error that did. Some of its work may have committed " +
+  "with or without the inbox row, so check that work before a redrive.";
+const ABORTED = "The handler has caught an SQL error that aborted its transaction. Run the statement in a savepoint.";
+
+/** Why a handler's transaction must not commit. */
+export interface Failure {
+  readonly error: unknown;
+  /** Whether the connection gave no answer afterwards, so that an outage may be the cause. */
+  readonly isConnectionLost: boolean;
+}
+
+/** Returns whether the handler itself has said what becomes of the message. */
+export function isVerdict(error: unknown): boolean {
+  return error instanceof Reject || error instanceof RetryLater;
+}
+
+/**
+ * Runs a handler in an open transaction, and then asks the database whether that transaction is still whole. Returns
+ * undefined if it may commit.
+ */
+export async function runHandler(
+  db: Session,
+  publisher: Pick<Publisher<unknown>, "runs">,
+  cause: string,
+  handle: () => unknown,
+): Promise<Failure | undefined> {
+  const key = await mark(db);
+  const run = new HandlerRun(cause);
+  let thrown: { error: unknown } | undefined;
+  publisher.runs.set(key, run);
+  try {
+    await handle();
+  } catch (error) {
+    thrown = { error };
+  } finally {
+    // After a restart of the database, the key may have passed to another handler.
+    if (publisher.runs.get(key) === run) publisher.runs.delete(key);
+  }
+  const state = await unmark(db);
+  const failure = isVerdict(thrown?.error) ? thrown : (run.failure ?? thrown);
+  // A retry would repeat whatever has committed. MySQL itself ends a transaction at a deadlock, and keeps nothing of it.
+  if (state === "ended" && !isConflict(thrown?.error)) {
+    return { error: new Reject(ENDED, { cause: failure?.error }), isConnectionLost: false };
+  }
+  if (failure) return { error: failure.error, isConnectionLost: state === "lost" };
+  if (state === "aborted") return { error: new Error(ABORTED), isConnectionLost: false };
+  if (state === "lost") return { error: new Error("The connection to the database is lost."), isConnectionLost: true };
+  return undefined;
+}

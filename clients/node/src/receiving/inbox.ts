@@ -1,0 +1,111 @@
+import type { Received } from "../broker/protocol.js";
+import type { Problems } from "../common/problems.js";
+import { now } from "../common/time.js";
+import { Reject } from "../errors.js";
+import type { Transactions } from "../tables/database.js";
+import { type Horizons, InboxTables } from "../tables/inbox.js";
+import { requireTables } from "../tables/schema.js";
+import { type Session, sql } from "../tables/sql.js";
+
+/** The broker recognizes the first two words. */
+const PRUNED = "inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it";
+/** How long a reading is shared between messages. */
+const SHARED_MS = 1_000;
+/** A pruner waits 3 s between moving a horizon and deleting rows, so a younger reading covers every deleted row. */
+const VALID_MS = 2_500;
+
+/** A later delivery of the message's key has been handled while this consumer was paused. */
+export class StaleDelivery extends Error {
+  constructor() {
+    super("This is a stale delivery: a later one of its key has been handled.");
+  }
+}
+
+/** The horizons, and when the query for them began. */
+interface Reading {
+  readonly beganAt: number;
+  readonly horizons: Horizons;
+}
+
+/**
+ * Decides in a handler's transaction whether a message may be applied.
+ *
+ * On MySQL, a plain SELECT before the handler would take the snapshot too early: a handler that locks a row and then
+ * reads must see the latest commits. So the horizons are read before the transaction, and the watermark at its end.
+ */
+export class Inbox {
+  readonly #tables: InboxTables;
+  #shared: { expiresAt: number; reading: Promise<Reading> } | undefined;
+
+  constructor(
+    private readonly group: string,
+    topic: string,
+    private readonly database: Transactions,
+    private readonly problems: Problems,
+  ) {
+    this.#tables = new InboxTables(group, topic);
+  }
+
+  async requireTables(): Promise<void> {
+    await this.database.transaction((db) => requireTables(db, sql`tallymq_inbox, tallymq_turn`));
+    await this.readHorizons();
+  }
+
+  /** Call this before the handler's transaction begins. */
+  readHorizons(): Promise<Reading> {
+    const beganAt = now();
+    if (!this.#shared || this.#shared.expiresAt <= beganAt) {
+      const reading = this.database.transaction(async (db) => ({
+        beganAt: now(),
+        horizons: await this.#tables.horizons(db, false),
+      }));
+      this.#shared = { expiresAt: beganAt + SHARED_MS, reading };
+    }
+    return this.#shared.reading;
+  }
+
+  /**
+   * Inserts the inbox rows and locks the key. Returns false for a duplicate.
+   *
+   * @throws StaleDelivery, or Reject if the message's row may have been pruned
+   */
+  async claim(db: Session, message: Received, earlier: Reading): Promise<boolean> {
+    if (!(await this.#tables.claim(db, message))) {
+      if (await this.#tables.differs(db, message)) this.#warnOfDifference(message);
+      return false;
+    }
+    if (message.keyHash) refuseIfStale(message, await this.#tables.lockKey(db, message));
+    // After a long wait for a connection or a lock, only a new reading will do.
+    const horizons = now() - earlier.beganAt < VALID_MS ? earlier.horizons : await this.#tables.horizons(db, true);
+    // A message whose sender ran again for a repair may have been applied as its first copy.
+    const visibleMs = Number(message.firstCopyTimeMs) || Number(message.visibleTimeMs);
+    if (Math.max(visibleMs, Number(message.replayEpoch)) < (horizons.get(message.queue) ?? 0)) throw new Reject(PRUNED);
+    return true;
+  }
+
+  /**
+   * Call this after the handler.
+   *
+   * @throws StaleDelivery if pruning has merged a higher token of the key into its queue's watermark
+   */
+  async confirm(db: Session, message: Received): Promise<void> {
+    if (message.keyHash) refuseIfStale(message, await this.#tables.watermark(db, message.queue));
+  }
+
+  /** Stores a failed attempt's token, so that a paused consumer cannot apply what has become a dead letter. */
+  async fence(message: Received): Promise<void> {
+    if (message.keyHash) await this.database.write((db) => this.#tables.lockKey(db, message));
+  }
+
+  #warnOfDifference({ id, topic }: Received): void {
+    this.problems.log(
+      "warn",
+      `Group ${this.group} skips message ${id} of ${topic}, although its key or body differs from the copy that was ` +
+        "applied. If the handler that published it ran only once, it has repeated a number in derived_from.",
+    );
+  }
+}
+
+function refuseIfStale({ fencingToken }: Received, highest: bigint): void {
+  if (highest > BigInt(fencingToken)) throw new StaleDelivery();
+}

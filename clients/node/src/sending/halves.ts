@@ -1,0 +1,123 @@
+import { randomUUID } from "node:crypto";
+import type { Broker } from "../broker/broker.js";
+import type { PrepareRequest, Reply } from "../broker/protocol.js";
+import type { Outgoing } from "../common/encoding.js";
+import type { Problems } from "../common/problems.js";
+import type { Settings } from "../common/settings.js";
+import { abortable } from "../common/time.js";
+import { TallyError } from "../errors.js";
+import type { Anchor } from "../tables/anchor.js";
+import type { Transactions } from "../tables/database.js";
+import { isDuplicateKey } from "../tables/failures.js";
+import { Checks } from "./checks.js";
+import { Decisions } from "./decisions.js";
+import type { Home } from "./home.js";
+import { Resolver } from "./resolver.js";
+import { Watcher } from "./watcher.js";
+
+const UNDECIDED_MAX = 100_000;
+/** Beyond this size, abandoned prepares are left to checks. */
+const ABANDONED_BYTES_MAX = 8 << 20;
+const ABANDONED_BYTES_EACH = 32 << 10;
+
+type SenderSettings = Pick<Settings, "service" | "mode" | "checkAfterMs">;
+
+/** Sends half messages, and runs all that decides them. */
+export class HalfMessages {
+  readonly #decisions: Decisions;
+  readonly #watcher: Watcher;
+  readonly #checks: Checks;
+  readonly #abandoned = new Set<Promise<unknown>>();
+  #abandonedBytes = 0;
+  #hasPrepared = false;
+
+  constructor(
+    private readonly settings: SenderSettings,
+    private readonly broker: Broker,
+    database: Transactions,
+    private readonly home: Home,
+    private readonly problems: Problems,
+  ) {
+    const resolver = new Resolver(settings.service, database, home, problems);
+    this.#decisions = new Decisions(broker, database, problems);
+    this.#watcher = new Watcher(resolver, this.#decisions, problems);
+    this.#checks = new Checks(broker, resolver, this.#decisions, problems);
+  }
+
+  /** Runs the background loops. They never throw. */
+  async runUntil(stopped: AbortSignal): Promise<void> {
+    // A sender through the relay needs no broker, and a service that only consumes needs no producer's grant.
+    const isHarmless = ({ code }: TallyError) =>
+      this.settings.mode === "relay" || (code === "PERMISSION_DENIED" && !this.#hasPrepared);
+    await Promise.all([
+      this.home.beatUntil(stopped, this.problems),
+      this.#watcher.runUntil(stopped),
+      this.#decisions.deleteMarkersUntil(stopped),
+      this.#checks.receiveUntil(stopped, this.settings.service, isHarmless),
+      this.#checks.answerUntil(stopped),
+    ]);
+  }
+
+  /** Stores a half message, and inserts its marker. */
+  async write(anchor: Anchor, message: Outgoing, derivedFrom: string, signal?: AbortSignal): Promise<void> {
+    if (this.#watcher.size >= UNDECIDED_MAX) {
+      throw new TallyError(`${UNDECIDED_MAX} messages wait for their transactions already.`, { retryable: true });
+    }
+    const database = await this.home.idOf(anchor);
+    const preparedMs = Date.now();
+    const { id, transactionId } = await this.#prepare(message, derivedFrom, database, signal);
+    try {
+      await anchor.insertMarker(id);
+    } catch (cause) {
+      throw isDuplicateKey(cause) ? checkedFirst(cause) : cause;
+    } finally {
+      // Even an INSERT that has failed here may have succeeded there, so the database decides in any case.
+      this.#watcher.watch({ id, handle: transactionId, database, preparedMs, transactionKey: anchor.transactionKey });
+    }
+  }
+
+  /** Waits until each half message of this process is decided. */
+  async flush(): Promise<void> {
+    await Promise.all([this.#watcher.untilEmpty(), ...this.#abandoned]);
+    await this.#decisions.flush();
+  }
+
+  async #prepare(message: Outgoing, derivedFrom: string, database: string, signal?: AbortSignal) {
+    const request = {
+      producerGroup: this.settings.service,
+      requestId: randomUUID(),
+      checkAfterMs: this.settings.checkAfterMs,
+      database,
+      messages: [{ ...message, derivedFrom }],
+    };
+    this.#hasPrepared = true;
+    const call = this.broker.call("Prepare", request);
+    try {
+      return await abortable(call, signal);
+    } catch (error) {
+      const refusal = error instanceof TallyError && !error.retryable ? error.code : undefined;
+      if (!refusal) this.#abandon(request, call, message.body.length + ABANDONED_BYTES_EACH);
+      throw refusal === "ALREADY_ROLLED_BACK" ? checkedFirst(error) : error;
+    }
+  }
+
+  /** Rolls back a message that gets no marker, and would hold up its key. A repeat of the request finds its handle. */
+  #abandon(request: PrepareRequest, call: Promise<Reply<"Prepare">>, bytes: number): void {
+    if (this.#abandonedBytes + bytes > ABANDONED_BYTES_MAX) return;
+    this.#abandonedBytes += bytes;
+    const rollback = call
+      .catch(() => this.broker.call("Prepare", request))
+      .then(({ transactionId }) => this.broker.call("Rollback", { transactionId }))
+      .catch(() => {}) // A check rolls it back.
+      .finally(() => {
+        this.#abandonedBytes -= bytes;
+        this.#abandoned.delete(rollback);
+      });
+    this.#abandoned.add(rollback);
+  }
+}
+
+function checkedFirst(cause: unknown): TallyError {
+  const text = "A check rolled the message back before its marker was written. Run the transaction again.";
+  return new TallyError(`${text} If this recurs, raise \`checkAfterMs\`.`, { cause, retryable: true });
+}

@@ -1,0 +1,71 @@
+import type { Adapter, Isolation } from "../adapters/adapter.js";
+import { check } from "../common/settings.js";
+import { within } from "../common/time.js";
+import { explain } from "./failures.js";
+import { Fragment, Session, sql } from "./sql.js";
+
+/** After this time the caller goes on, so that a connection that has died in silence stops no loop for ever. */
+const SILENCE_MS_MAX = 60_000;
+
+/** What the client's own transactions need of a database, whatever the ORM. */
+export type Transactions = Pick<Database<unknown>, "isPostgres" | "transaction" | "write">;
+
+/** The application's pool. No code that holds one of its connections waits for a transaction of this class. */
+export class Database<Tx> {
+  private constructor(
+    readonly adapter: Adapter<Tx>,
+    readonly isPostgres: boolean,
+  ) {}
+
+  /** Asks the database for its kind. */
+  static async open<Tx>(adapter: Adapter<Tx>): Promise<Database<Tx>> {
+    const [version = ""] = await new Database(adapter, false).transaction((db) => db.row(sql`SELECT version() AS a`));
+    const isPostgres = version.startsWith("PostgreSQL");
+    check(isPostgres || /^\d/.test(version), `TallyMQ needs PostgreSQL, MySQL or MariaDB, not ${version}.`);
+    const database = new Database(adapter, isPostgres);
+    // A driver that prepares every statement fails here, and not at the first publish.
+    if (!isPostgres) await database.transaction((db) => db.run(sql`SAVEPOINT tallymq_open`));
+    return database;
+  }
+
+  session(tx: Tx): Session {
+    return new Session((statement) => this.adapter.query(tx, statement), this.isPostgres);
+  }
+
+  /** Commits the work in a new transaction, and returns its result. Throws a TallyError. */
+  async transaction<T>(work: (db: Session) => Promise<T>, isolation: Isolation = "read committed"): Promise<T> {
+    let result: T | undefined;
+    const run = async (tx: Tx) => {
+      result = await work(this.session(tx));
+    };
+    try {
+      const committed = this.adapter.transaction(run, isolation).then(() => true);
+      check((await within(SILENCE_MS_MAX, committed)) === true, "The database or its pool has not answered in time.");
+      return result as T;
+    } catch (error) {
+      throw explain(error);
+    }
+  }
+
+  /** Like `transaction`, but it waits at most a second for a lock, and fails on a replica. */
+  write<T>(work: (db: Session) => Promise<T>): Promise<T> {
+    return this.transaction(async (db) => {
+      if (db.isPostgres) {
+        await db.run(sql`SET LOCAL lock_timeout = '1s'`);
+        return work(db);
+      }
+      const [readOnly = "", timeout] = await db.row(
+        sql`SELECT CAST(@@read_only AS CHAR) AS a, CAST(@@innodb_lock_wait_timeout AS CHAR) AS b`,
+      );
+      // An administrator could write a fence row to a replica.
+      check(["0", "OFF"].includes(readOnly), "The server is read-only, but the pool must reach the primary.");
+      const restore = new Fragment([`SET SESSION innodb_lock_wait_timeout = ${Number(timeout)}`]);
+      await db.run(sql`SET SESSION innodb_lock_wait_timeout = 1`);
+      try {
+        return await work(db);
+      } finally {
+        await db.run(restore);
+      }
+    });
+  }
+}

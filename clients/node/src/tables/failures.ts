@@ -1,0 +1,33 @@
+// Classifies errors by PostgreSQL's SQLSTATE or MySQL's error number, through the wrappers of any ORM.
+import { causesOf, describe } from "../common/problems.js";
+import { TallyError } from "../errors.js";
+
+function matcher(codes: RegExp): (error: unknown) => boolean {
+  return (error) =>
+    causesOf(error).some((cause) =>
+      [cause.code, cause.errno, cause.originalCode].some((code) => codes.test(`${code}`)),
+    );
+}
+
+/** A concurrent transaction made this one fail, so running it again may succeed. P2034 is Prisma's own code. */
+export const isConflict = matcher(/^(40001|40P01|1020|1213|P2034)$/);
+export const isLockTimeout = matcher(/^(55P03|1205)$/);
+export const isDuplicateKey = matcher(/^(23505|1062)$/);
+export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
+/** An earlier error has aborted PostgreSQL's transaction, which is still open. */
+export const isAborted = matcher(/^25P02$/);
+/** A cursor or savepoint has ended with its transaction. */
+export const isMarkMissing = matcher(/^(34000|1305)$/);
+const isTableMissing = matcher(/^(42P01|1146)$/);
+const isUnpreparable = matcher(/^1295$/);
+const isForbidden = matcher(/^(42501|1142|1143)$/);
+
+/** Returns an error of the client's own statements as a TallyError, with the remedy if there is one. */
+export function explain(cause: unknown): TallyError {
+  if (cause instanceof TallyError) return cause;
+  let text = "TallyMQ cannot use the database";
+  if (isTableMissing(cause)) text = "A table of TallyMQ is missing. Call `tally.migrate()`, or run `tallymq migrate`";
+  if (isForbidden(cause)) text = "TallyMQ needs SELECT, INSERT, UPDATE and DELETE on its tables";
+  if (isUnpreparable(cause)) text = "MySQL cannot prepare SAVEPOINT. Give Prisma's adapter `useTextProtocol: true`";
+  return new TallyError(`${text}: ${describe(cause)}`, { cause });
+}

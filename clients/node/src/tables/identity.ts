@@ -1,0 +1,97 @@
+// Tells a transaction's database, or its successor after a failover, from a copy. Each server that has been the primary
+// has a row in tallymq_relay, with the first time (`token`) and the last time (`until_ms`) that a client saw it.
+import xxhash from "xxhash-wasm";
+import { type Fragment, type Session, sql } from "./sql.js";
+
+const HEARTBEAT_GAP_MS_MAX = 300_000;
+const NAME_DIGITS = 16;
+
+/** Where a connection finds the tables. */
+export interface Identity {
+  /** The database and schema, which a failover keeps. */
+  name: string;
+  /** The hashes of the name and of the server, by which a half message names its database. */
+  id: string;
+  /** Changes with the id, and is cheap enough to read at every publish. */
+  key: string;
+}
+
+const POSTGRES_START = sql`CAST(EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000 AS bigint)`;
+let hasher: ReturnType<typeof xxhash> | undefined;
+
+/** Returns the expression for `Identity.key`. It reads no table, so it takes no snapshot on MySQL. */
+export function identityKey(db: Session): Fragment {
+  return db.isPostgres
+    ? sql`concat_ws('/', ${POSTGRES_START}, current_database(), to_regclass('tallymq_txn')::oid)`
+    : sql`HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))`;
+}
+
+export async function identify(db: Session): Promise<Identity> {
+  const [key = "", name = "", start = ""] = await db.row(
+    db.isPostgres
+      ? sql`SELECT ${identityKey(db)} AS a, current_database() || '.' || relnamespace::regnamespace::text AS b,
+          ${POSTGRES_START}::text AS c FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass`
+      : sql`SELECT ${identityKey(db)} AS a, DATABASE() AS b`,
+  );
+  const server = db.isPostgres ? start : await mysqlServer(db);
+  return { name, key, id: (await hash(name)) + (await hash(server)) };
+}
+
+/** Records that this server is the primary now. */
+export function recordServer(db: Session, own: string): Promise<void> {
+  return touch(db, "server", serverRow(own));
+}
+
+/** Records for `tallymq doctor` that a check was about another database. */
+export async function recordForeign(db: Session, group: string, named: string): Promise<void> {
+  await touch(db, "foreign", `foreign ${await hash(group)} ${named}`);
+}
+
+/**
+ * Returns whether this database has been adopted in place of the named one, or is its successor. A successor holds the
+ * old server's heartbeats up to the transaction, and no other server was seen beside the old one or before that time.
+ */
+export async function succeeds(db: Session, own: string, named: string, preparedMs: number): Promise<boolean> {
+  const prepared = db.number(preparedMs);
+  const adopted = sql`SELECT 1 FROM tallymq_relay WHERE producer_group = ${`adopted ${named}`} AND until_ms >= ${prepared}`;
+  if (await db.exists(adopted)) return true;
+  if (own.slice(0, NAME_DIGITS) !== named.slice(0, NAME_DIGITS)) return false;
+  return db.exists(sql`
+    SELECT 1 FROM tallymq_relay AS former
+    WHERE producer_group = ${serverRow(named)} AND until_ms >= ${db.number(preparedMs - HEARTBEAT_GAP_MS_MAX)}
+      AND NOT EXISTS (SELECT 1 FROM tallymq_relay AS later
+        WHERE later.owner = 'server' AND later.token > former.until_ms AND later.token <= ${prepared})
+      AND NOT EXISTS (SELECT 1 FROM tallymq_relay AS own
+        WHERE own.producer_group = ${serverRow(own)} AND own.token <= former.until_ms)`);
+}
+
+/** The members of a multi-primary cluster count as one server. */
+async function mysqlServer(db: Session): Promise<string> {
+  const rows = await db.rows(sql`
+    SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname', 'port', 'server_uuid', 'server_uid', 'wsrep_on',
+      'group_replication_single_primary_mode', 'group_replication_group_name')`);
+  const variables: Record<string, string | undefined> = Object.fromEntries(rows);
+  let cluster: string | undefined;
+  if (variables.wsrep_on === "ON") {
+    [, cluster] = await db.row(sql`SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'`);
+  } else if (variables.group_replication_single_primary_mode === "OFF") {
+    cluster = variables.group_replication_group_name;
+  }
+  return cluster || `${variables.hostname}:${variables.port} ${variables.server_uuid ?? variables.server_uid ?? ""}`;
+}
+
+async function touch(db: Session, kind: string, name: string): Promise<void> {
+  const onConflict = db.isPostgres ? sql`ON CONFLICT (producer_group) DO UPDATE SET` : sql`ON DUPLICATE KEY UPDATE`;
+  await db.run(sql`
+    INSERT INTO tallymq_relay (producer_group, owner, token, until_ms)
+    VALUES (${name}, ${db.id(kind)}, ${db.clock}, ${db.clock}) ${onConflict} until_ms = ${db.clock}`);
+}
+
+function serverRow(id: string): string {
+  return `server ${id.slice(0, NAME_DIGITS)} ${id.slice(NAME_DIGITS)}`;
+}
+
+async function hash(text: string): Promise<string> {
+  hasher ??= xxhash();
+  return (await hasher).h64ToString(text);
+}

@@ -1,0 +1,31 @@
+// A handler's transaction carries a mark that ends with it, because a COMMIT succeeds even after the handler has
+// committed, rolled back, or caught an error that aborted the transaction.
+import { transactionKey } from "./anchor.js";
+import { isAborted, isMarkMissing } from "./failures.js";
+import { type Session, sql } from "./sql.js";
+
+/** `aborted` is still open but cannot commit. `lost` means that the connection gave no answer. */
+export type TransactionState = "intact" | "aborted" | "ended" | "lost";
+
+/** Marks the transaction, and returns its key. */
+export async function mark(db: Session): Promise<string> {
+  // COMMIT evaluates a cursor WITH HOLD, and no such setting exists. So PostgreSQL even refuses an early COMMIT.
+  await db.run(
+    db.isPostgres
+      ? sql`DECLARE tallymq_open CURSOR WITH HOLD FOR SELECT current_setting('only TallyMQ may commit')`
+      : sql`SAVEPOINT tallymq_open`,
+  );
+  const [key = ""] = await db.row(sql`SELECT ${transactionKey(db)} AS a`);
+  return key;
+}
+
+/** Removes the mark, and returns what has become of the transaction. */
+export async function unmark(db: Session): Promise<TransactionState> {
+  try {
+    await db.run(db.isPostgres ? sql`CLOSE tallymq_open` : sql`RELEASE SAVEPOINT tallymq_open`);
+    return "intact";
+  } catch (error) {
+    if (isAborted(error)) return "aborted";
+    return isMarkMissing(error) ? "ended" : "lost";
+  }
+}

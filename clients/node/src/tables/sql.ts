@@ -1,0 +1,124 @@
+import { randomUUID } from "node:crypto";
+import type { Statement } from "../adapters/adapter.js";
+
+/** The most rows that one statement names. */
+export const IDS_MAX = 500;
+
+/** SQL text with parameters between its strings. */
+export class Fragment {
+  constructor(
+    readonly strings: readonly string[],
+    readonly values: readonly string[] = [],
+  ) {}
+}
+
+/** A string becomes a parameter, and a list of fragments is joined by commas. */
+type Part = string | Fragment | readonly Fragment[];
+
+/** Builds a fragment. */
+export function sql(texts: TemplateStringsArray, ...parts: Part[]): Fragment {
+  const pieces = texts.flatMap((text, index) => [new Fragment([text]), fragmentOf(parts[index] ?? [])]);
+  return join(pieces, "");
+}
+
+export function join(fragments: readonly Fragment[], separator: string): Fragment {
+  const strings = [""];
+  const values: string[] = [];
+  for (const [place, fragment] of fragments.entries()) {
+    const [first, ...rest] = fragment.strings;
+    strings.push(`${strings.pop()}${place === 0 ? "" : separator}${first}`, ...rest);
+    values.push(...fragment.values);
+  }
+  return new Fragment(strings, values);
+}
+
+function fragmentOf(part: Part): Fragment {
+  if (typeof part === "string") return new Fragment(["", ""], [part]);
+  return part instanceof Fragment ? part : join(part, ", ");
+}
+
+/**
+ * Runs the client's statements in one transaction, on PostgreSQL or else on MySQL or MariaDB.
+ *
+ * Drivers and ORMs disagree on numbers, so every parameter and every column of a result is text. Each statement is a
+ * single one, and none relies on a count of changed rows.
+ */
+export class Session {
+  readonly #query: (statement: Statement) => Promise<unknown>;
+
+  constructor(
+    query: (statement: Statement) => Promise<unknown>,
+    readonly isPostgres: boolean,
+  ) {
+    this.#query = query;
+  }
+
+  run({ strings, values }: Fragment): Promise<unknown> {
+    return this.#query({
+      text: strings.reduce((text, next, place) => `${text}${this.isPostgres ? `$${place}` : "?"}${next}`),
+      strings: Object.assign([...strings], { raw: strings }),
+      values: [...values],
+    });
+  }
+
+  /** Returns each row's columns in order, with NULL as an empty string. The columns need distinct names. */
+  async rows(query: Fragment): Promise<string[][]> {
+    const rows = (await this.run(query)) as object[];
+    return rows.map((row) => Object.values(row).map(textOf));
+  }
+
+  /** Returns the first row, or an empty list. */
+  async row(query: Fragment): Promise<string[]> {
+    return (await this.rows(query))[0] ?? [];
+  }
+
+  async column(query: Fragment): Promise<string[]> {
+    return (await this.rows(query)).map(([value = ""]) => value);
+  }
+
+  async exists(query: Fragment): Promise<boolean> {
+    return (await this.rows(query)).length > 0;
+  }
+
+  /** The database's time in Unix milliseconds. */
+  get clock(): Fragment {
+    return this.isPostgres
+      ? sql`CAST(EXTRACT(EPOCH FROM clock_timestamp()) * 1000 AS bigint)`
+      : sql`(UNIX_TIMESTAMP() * 1000 + MICROSECOND(NOW(3)) DIV 1000)`;
+  }
+
+  /** A 64-bit parameter. Without the cast, MySQL would compare it as a double. */
+  number(value: string | number): Fragment {
+    return this.isPostgres ? sql`${String(value)}::text::bigint` : sql`CAST(${String(value)} AS SIGNED)`;
+  }
+
+  /** A parameter for a CHAR(32) column. PostgreSQL's index needs the column's own type. */
+  id(value: string): Fragment {
+    return this.isPostgres ? sql`${value}::text::bpchar` : sql`${value}`;
+  }
+
+  ids(values: readonly string[]): Fragment[] {
+    return values.map((value) => this.id(value));
+  }
+
+  /** A result column that arrives as text. */
+  text(column: Fragment): Fragment {
+    return this.isPostgres ? sql`CAST(${column} AS text)` : sql`CAST(${column} AS CHAR)`;
+  }
+}
+
+/** Splits a list into parts that fit into one statement. */
+export function chunksOf<T>(items: readonly T[]): T[][] {
+  const count = Math.ceil(items.length / IDS_MAX);
+  return Array.from({ length: count }, (_, index) => items.slice(index * IDS_MAX, (index + 1) * IDS_MAX));
+}
+
+/** Returns an id that no row has. */
+export function randomId(): string {
+  return randomUUID().replaceAll("-", "");
+}
+
+/** Prisma returns MySQL's columns with a binary collation as bytes. */
+function textOf(value: unknown): string {
+  return ArrayBuffer.isView(value) ? Buffer.from(value as Uint8Array).toString() : String(value ?? "");
+}

@@ -1,0 +1,163 @@
+import { encode } from "./common/encoding.js";
+import { Problems } from "./common/problems.js";
+import { check, checkRange, type Settings, type Subscription, settingsOf, subscriptionOf } from "./common/settings.js";
+import { BrokerEngine, type Engine } from "./engine.js";
+import { Database } from "./tables/database.js";
+import { createTables } from "./tables/schema.js";
+import { TestEngine } from "./testing.js";
+import type { Exactly, HandleOptions, Handler, Health, PublishOptions, TallyOptions, Testing, Topic } from "./types.js";
+
+const NOT_STARTED = "The client has not started. Await `tally.start()` first.";
+const CLOSED = "The client is closed.";
+
+/**
+ * Publishes and handles messages inside the transactions of your database. A process needs one for each database.
+ *
+ * @typeParam Tx - the type of your driver's or ORM's transaction, which the adapter determines
+ * @example
+ * const tally = new Tally({ service: "bank-a", database: drizzleAdapter(db, sql) });
+ * tally.handle(refunds, (message, tx) => refund(tx, message.payload));
+ * await tally.start();
+ * await db.transaction(async (tx) => {
+ *   await debit(tx, from, amount);
+ *   await tally.publish(tx, transfers, { to, amount }, { key: to });
+ * });
+ */
+export class Tally<Tx = unknown> {
+  // These are not `#private`, which would fail behind the proxies of dependency injection and test tools.
+  private readonly settings: Settings<Tx>;
+  private readonly problems: Problems;
+  private readonly subscriptions: Subscription<Tx>[] = [];
+  /** Set from the end of the start to the end of the shutdown. */
+  private engine: Engine<Tx> | undefined;
+  private starting: Promise<void> | undefined;
+  private closing: Promise<void> | undefined;
+
+  /**
+   * Checks the settings, and connects to nothing yet.
+   *
+   * @throws TallyError for a wrong setting
+   */
+  constructor(options: TallyOptions<Tx>) {
+    this.settings = settingsOf(options);
+    this.problems = new Problems(this.settings.logger);
+  }
+
+  /** Creates the client's tables if they are missing. It needs no broker, and many processes may call it at once. */
+  async migrate(): Promise<void> {
+    const database = await Database.open(this.settings.database);
+    await database.transaction(createTables);
+  }
+
+  /**
+   * Creates the declared topics, and starts to answer checks and to run handlers. After a failure, it can be repeated.
+   *
+   * @throws TallyError if the database or the broker is unreachable, or a table, topic or grant is missing
+   */
+  async start(): Promise<void> {
+    check(!this.closing, CLOSED);
+    this.starting ??= this.open().catch((error) => {
+      this.starting = undefined;
+      throw error;
+    });
+    await this.starting;
+  }
+
+  /**
+   * Publishes a message that is sent if and only if a row that you inserted through `tx` at this point would commit.
+   *
+   * @param tx - your open transaction
+   * @param payload - sent as JSON, unless it is a `Uint8Array`
+   * @throws TallyError if `tx` is no open transaction, or the message is refused or not stored in time. The message is
+   * then not sent, and the transaction cannot commit.
+   */
+  async publish<Payload>(
+    tx: Tx,
+    topic: string | Topic<Payload>,
+    payload: Exactly<Payload> | Uint8Array,
+    options: PublishOptions = {},
+  ): Promise<void> {
+    await this.started().publisher.publish(tx, () => encode(topic, payload, options), options.signal);
+  }
+
+  /**
+   * Sends a message at once, outside any transaction. Its retries store it only once.
+   *
+   * @returns the message's id
+   * @throws TallyError if the message is refused. If the error is `retryable`, it may have been stored.
+   */
+  async send<Payload>(
+    topic: string | Topic<Payload>,
+    payload: Exactly<Payload> | Uint8Array,
+    options: PublishOptions = {},
+  ): Promise<string> {
+    return this.started().send(encode(topic, payload, options), options.signal);
+  }
+
+  /**
+   * Runs the handler for each message of a topic, in a transaction that also holds the message's inbox row.
+   *
+   * Call this before `start`, which then fails for a missing topic or grant. Later, only the log and `health` tell.
+   *
+   * @throws TallyError for a wrong setting, or if the group has a handler for this topic already
+   */
+  handle<Payload>(topic: string | Topic<Payload>, handler: Handler<Tx, Payload>, options: HandleOptions = {}): void {
+    check(!this.closing, CLOSED);
+    const added = subscriptionOf(this.settings.service, topic, handler as Handler<Tx>, options);
+    check(
+      !this.subscriptions.some((each) => each.topic === added.topic && each.group === added.group),
+      `The group ${added.group} has a handler for ${added.topic}. To get each message twice, give one another \`group\`.`,
+    );
+    this.subscriptions.push(added);
+    this.engine?.subscribe(added);
+  }
+
+  /** Returns what is failing now, such as the broker, the database or a consumer. It makes no call. */
+  health(): Health {
+    const problems = this.engine && !this.closing ? this.problems.current : [this.closing ? CLOSED : NOT_STARTED];
+    return { healthy: problems.length === 0, problems };
+  }
+
+  /** The messages and handlers of a client that has started in the mode `test`. */
+  testing(): Testing {
+    const engine = this.started();
+    check(engine instanceof TestEngine, '`testing()` needs the setting `mode: "test"`.');
+    return engine;
+  }
+
+  /**
+   * Gives back the messages whose handlers have not begun, waits for running handlers and open transactions, and sends
+   * their outcomes. It leaves your pool open. It does not throw for an outage.
+   *
+   * @param timeoutMs - how long it waits. It returns about 2 s later at most, and the remaining handlers cannot commit.
+   */
+  async close(timeoutMs = 20_000): Promise<void> {
+    checkRange("timeoutMs", timeoutMs, 0, 2 ** 30);
+    this.closing ??= this.shutDown(timeoutMs);
+    await this.closing;
+  }
+
+  private async open(): Promise<void> {
+    const { settings, problems } = this;
+    const engine: Engine<Tx> = await (settings.mode === "test" ? TestEngine : BrokerEngine).open(settings, problems);
+    try {
+      await engine.verify(this.subscriptions);
+      check(!this.closing, CLOSED);
+    } catch (error) {
+      await engine.close(0);
+      throw error;
+    }
+    this.engine = engine;
+    for (const subscription of this.subscriptions) engine.subscribe(subscription);
+  }
+
+  private async shutDown(timeoutMs: number): Promise<void> {
+    await this.engine?.close(timeoutMs);
+    this.engine = undefined;
+  }
+
+  private started(): Engine<Tx> {
+    check(this.engine !== undefined, this.closing ? CLOSED : NOT_STARTED);
+    return this.engine;
+  }
+}

@@ -1,0 +1,130 @@
+import type { Adapter } from "./adapters/adapter.js";
+
+/** The settings of a client. `Tx` is the type of your driver's or ORM's transaction. */
+export interface TallyOptions<Tx> {
+  /** The producer group and the default consumer group. Give each database, and each copy of one, its own. */
+  service: string;
+  /** An adapter for your pool or ORM, such as `pgAdapter(pool)`. It must reach the primary. */
+  database: Adapter<Tx>;
+  /** Nodes, gateways or load balancers, each as `host:port`. The default is `127.0.0.1:7070`. */
+  nodes?: readonly string[];
+  /** `true` trusts the authorities of Node.js. An object has the contents of PEM files. The default is no TLS. */
+  tls?: boolean | { ca?: string | Uint8Array; cert?: string | Uint8Array; key?: string | Uint8Array };
+  /** An access key or JWT, or a function that returns the current one for each call. */
+  token?: string | (() => string | Promise<string>);
+  /**
+   * How `publish` sends: as a half message (the default), or as a row for `tallymq relay`. In the mode `test`, the
+   * client uses no node: see {@link Testing}.
+   */
+  mode?: "half" | "relay" | "test";
+  /** Topics that `start` creates if they are missing. */
+  topics?: readonly Topic[];
+  /** The most connections of your pool, of which handlers leave one free. The default is the adapter's, or else 10. */
+  poolSize?: number;
+  /** The limit of a call to the broker, with its retries. The default is 15,000. */
+  timeoutMs?: number;
+  /** When the broker first checks a half message. The default is 6,000. */
+  checkAfterMs?: number;
+  /** The default is `console`. */
+  logger?: Logger;
+}
+
+/**
+ * A topic with the type of its payloads. The settings apply only if it is in {@link TallyOptions.topics}.
+ *
+ * @example
+ * const transfers: Topic<Transfer> = { name: "transfers", order: "key", parse: transferSchema.parse };
+ */
+export interface Topic<Payload = unknown> {
+  name: string;
+  /** With `key`, the messages of a key are handled one at a time, in order. The default is `none`. */
+  order?: "key" | "none";
+  /** The default is the broker's. */
+  queues?: number;
+  /** The default is the broker's. */
+  retentionMs?: number;
+  /** Validates a received payload before the handler runs. If it throws, the message becomes a dead letter. */
+  parse?: (json: unknown) => Payload;
+}
+
+/** The optional parts of a message. */
+export interface PublishOptions {
+  /** Messages with one key go to one queue, and keep their order on a key-ordered topic. */
+  key?: string;
+  /** A label for a group's filter. */
+  tag?: string;
+  headers?: Readonly<Record<string, string>>;
+  /** The message is not delivered before this time. */
+  deliverAt?: Date;
+  /** Ends the wait for the broker. The call then throws the signal's reason. */
+  signal?: AbortSignal;
+}
+
+/** A message that a handler receives. */
+export interface Message<Payload = unknown> {
+  /** The same in each delivery. */
+  readonly id: string;
+  readonly topic: string;
+  /** Empty if it has none. */
+  readonly key: string;
+  /** Empty if it has none. */
+  readonly tag: string;
+  readonly headers: Readonly<Record<string, string>>;
+  /** The body as JSON. Reading it throws {@link Reject} if the body is not JSON. */
+  readonly payload: Payload;
+  readonly body: Buffer;
+  /** 1 for the first attempt. */
+  readonly attempt: number;
+  /** Aborts when `close` stops waiting for the handler, whose transaction can then no longer commit. */
+  readonly signal: AbortSignal;
+}
+
+/** Applies a message. What it writes and publishes through `tx` takes effect once; anything else can repeat. */
+export type Handler<Tx, Payload = unknown> = (message: Message<Payload>, tx: Tx) => unknown;
+
+/** The settings of a handler. */
+export interface HandleOptions {
+  /** The consumer group. The default is the service. */
+  group?: string;
+  /** How many messages are handled at once. The default is 4. */
+  concurrency?: number;
+  /** When the messages of a dead process come again. A live one renews its leases. The default is 30,000. */
+  leaseMs?: number;
+}
+
+/** `console`, pino, winston and NestJS's `Logger` fit. The second argument is what a handler has thrown. */
+export interface Logger {
+  warn(message: string): void;
+  error(message: string, error?: unknown): void;
+}
+
+/** Whether the client can do its work. */
+export interface Health {
+  healthy: boolean;
+  /** What is failing now, each with its cause. */
+  problems: string[];
+}
+
+/** A message that the mode `test` has recorded. */
+export interface PublishedMessage {
+  topic: string;
+  /** As a handler would get it: parsed from JSON, unless you gave bytes. */
+  payload: unknown;
+  key: string;
+  tag: string;
+  headers: Record<string, string>;
+  deliverAt: Date | undefined;
+}
+
+/** What takes the broker's place in the mode `test`. */
+export interface Testing {
+  /** Returns the messages of `send` and of committed transactions, in the order of the calls. */
+  published(): Promise<PublishedMessage[]>;
+  /** Runs each handler of the topic once, in its own transaction. Throws what a handler throws. */
+  deliver<Payload>(topic: string | Topic<Payload>, payload: Exactly<Payload>, options?: PublishOptions): Promise<void>;
+  /** Forgets the messages so far. */
+  clear(): void;
+}
+
+/** `NoInfer`, which TypeScript before 5.4 lacks: the topic alone decides the payload's type. */
+export type Exactly<T> = [T][T extends unknown ? 0 : never];

@@ -1,0 +1,130 @@
+// What must hold with each driver and ORM.
+import assert from "node:assert/strict";
+import { describe, test } from "node:test";
+import { Reject } from "tallymq";
+import { STACKS } from "./stacks.js";
+import { IS_POSTGRES, latch, Service, waitFor } from "./support.js";
+
+const fail = () => Promise.reject(new Error("out of stock"));
+
+for (const stack of STACKS) {
+  describe(stack, () => {
+    test("a message shares the fate of a row at its place", async (t) => {
+      const service = await Service.start(t, stack);
+      const both = async (tx: unknown, label: string) => {
+        await service.write(tx, label);
+        await service.publish(tx, label);
+      };
+      await service.transaction((tx) => both(tx, "a"));
+      await assert.rejects(service.transaction((tx) => both(tx, "rolled back").then(fail)));
+      await service.transaction(async (tx) => {
+        await service.sql("SAVEPOINT part", tx);
+        await both(tx, "undone");
+        await service.sql("ROLLBACK TO SAVEPOINT part", tx);
+        await Promise.all([both(tx, "b"), both(tx, "c")]);
+      });
+      assert.deepEqual(await service.received(), ["a", "b", "c"]);
+      assert.deepEqual(await service.rows(), ["a", "b", "c"]);
+      assert.deepEqual(service.logs, []);
+    });
+
+    test("a pool is refused, and a caught failure of a publish commits nothing", async (t) => {
+      const service = await Service.start(t, stack);
+      await assert.rejects(service.publish(service.stack.pool, "pool"), /needs an open transaction/);
+      const mistakes = [
+        (tx: unknown) => assert.rejects(service.tally.publish(tx, "missing", 1), { code: "UNKNOWN_TOPIC" }),
+        (tx: unknown) => assert.rejects(service.tally.publish(tx, service.name, 1n), /cannot be written as JSON/),
+      ];
+      for (const mistake of mistakes) {
+        let hasCaught = false;
+        const transaction = service.transaction(async (tx) => {
+          await service.write(tx, "before");
+          await mistake(tx);
+          hasCaught = true;
+          await service.write(tx, "after");
+        });
+        await assert.rejects(transaction);
+        assert(hasCaught);
+      }
+      assert.deepEqual(await service.received(), []);
+      assert.deepEqual(await service.rows(), []);
+    });
+
+    test("a publish that a rollback overtakes is not sent", async (t) => {
+      const service = await Service.start(t, stack);
+      const late: Promise<unknown>[] = [];
+      // The other branch fails after each number of the publish's statements.
+      for (let statements = 0; statements < 7; statements++) {
+        const transaction = service.transaction(async (tx) => {
+          late.push(service.publish(tx, "first").catch(String), service.publish(tx, "second").catch(String));
+          for (let count = 0; count < statements; count++) await service.sql("SELECT 1", tx);
+          await fail();
+        });
+        await assert.rejects(transaction);
+        await service.transaction((tx) => service.write(tx, "next"));
+      }
+      await Promise.all(late);
+      assert.deepEqual(await service.received(), []);
+      assert.equal((await service.rows()).length, 7);
+    });
+
+    test("a handler's work applies once, through failures, duplicates and its own ROLLBACK", async (t) => {
+      const service = await Service.start(t, stack);
+      const labels = ["rejected", "duplicate", "escaped", "forwarded"];
+      for (const label of labels) {
+        const id = await service.tally.send(service.topic, label, { key: "k" });
+        const row = `'${service.name}', '${id}', '${service.name}', 0, 0, 1`;
+        if (label === "duplicate") await service.sql(`INSERT INTO tallymq_inbox VALUES (${row})`);
+      }
+      await service.received(async ({ payload }, tx) => {
+        if (payload === "escaped") await service.sql("ROLLBACK", tx);
+        await service.write(tx, payload);
+        if (payload === "escaped") await fail();
+        if (payload === "rejected") throw new Reject("no such account");
+        if (payload === "forwarded") await service.publish(tx, "reply");
+      });
+      await waitFor("the reply", async () => (await service.rows()).includes("reply"));
+      assert.deepEqual(await service.rows(), ["escaped", "forwarded", "reply"]);
+      assert.equal(service.logs.length, 2);
+      assert.match(service.logs.join(), /dead letter.*no such account.*dead letter.*has ended its transaction/);
+    });
+
+    test("a deadlock uses no attempt", async (t) => {
+      const service = await Service.start(t, stack);
+      const locks = `${service.name}_locks`;
+      await service.sql(`CREATE TABLE ${locks} (id INTEGER PRIMARY KEY)`);
+      await service.sql(`INSERT INTO ${locks} VALUES (1), (2)`);
+      const attempts: number[] = [];
+      const [bothLocked, open] = latch();
+      service.tally.handle(service.topic, async ({ payload, attempt }, tx) => {
+        if (IS_POSTGRES) await service.sql("SET LOCAL deadlock_timeout = 20", tx);
+        await service.sql(`SELECT id FROM ${locks} WHERE id = ${payload} FOR UPDATE`, tx);
+        if (attempts.push(attempt) === 2) open();
+        await bothLocked;
+        await service.sql(`SELECT id FROM ${locks} WHERE id <> ${payload} FOR UPDATE`, tx);
+        await service.write(tx, payload);
+      });
+      for (const key of ["1", "2"]) await service.tally.send(service.topic, key, { key });
+      await waitFor("both rows", async () => (await service.rows()).length === 2);
+      assert.deepEqual([attempts.length > 2, Math.max(...attempts)], [true, 1]);
+    });
+
+    test("the relay's row has all parts of the message", async (t) => {
+      const service = await Service.start(t, stack, { mode: "relay", nodes: ["127.0.0.1:1"], topics: [] });
+      const options = { key: "韩'", tag: "t", headers: { a: "b" }, deliverAt: new Date(1_900_000_000_123) };
+      await service.transaction((tx) => service.tally.publish(tx, service.topic, "梅", options));
+      await assert.rejects(service.transaction((tx) => service.publish(tx, "rolled back").then(fail)));
+      await assert.rejects(service.publish(service.stack.pool, "pool"), /needs an open transaction/);
+      const [body, time] = IS_POSTGRES
+        ? ["convert_from(body_bytes, 'UTF8')", "EXTRACT(EPOCH FROM deliver_at)"]
+        : ["CONVERT(body_bytes USING utf8mb4)", "UNIX_TIMESTAMP(deliver_at)"];
+      const all = `CONCAT_WS(' ', message_key, tag, headers, ${body}, ${time})`;
+      const rows = await service.sql(`SELECT ${all} AS a FROM tallymq_messages WHERE topic = '${service.name}'`);
+      const wanted = `韩' t {"content-type":"application/json","a":"b"} "梅" 1900000000.123000`;
+      assert.deepEqual(
+        rows.map(({ a }) => a),
+        [wanted],
+      );
+    });
+  });
+}

@@ -1,0 +1,238 @@
+// What does not depend on the driver or ORM, and is not part of the conformance suite.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { type AddressInfo, connect, createServer, type Socket } from "node:net";
+import { type TestContext, test } from "node:test";
+import { type Adapter, type Message, RetryLater, Tally, type TallyOptions, type Topic } from "tallymq";
+import { open } from "./stacks.js";
+import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
+
+const NOWHERE = "127.0.0.1:1";
+
+/** Forwards connections to the first node while it is up. */
+async function proxy(t: TestContext) {
+  const sockets = new Set<Socket>();
+  let isUp = true;
+  const server = createServer((client) => {
+    if (!isUp) return void client.destroy();
+    const node = connect(Number(NODES[0]?.split(":")[1]), "127.0.0.1");
+    for (const socket of [client, node]) sockets.add(socket.on("error", () => {}));
+    client.pipe(node).pipe(client);
+  }).unref();
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close());
+  const setUp = (up: boolean) => {
+    isUp = up;
+    if (!up) for (const socket of sockets) socket.destroy();
+  };
+  return { address: `127.0.0.1:${(server.address() as AddressInfo).port}`, setUp };
+}
+
+test("a wrong setting is named", async (t) => {
+  const { tally, stack, topic, name } = await Service.create(t);
+  const mistakes: [object, RegExp][] = [
+    [{ service: "a b" }, /`service` must be/],
+    [{ database: stack.pool }, /must be an adapter/],
+    [{ nodes: NOWHERE }, /`nodes` must be a list/],
+    [{ nodes: [`tally://${NOWHERE}`] }, /`nodes` must be a list/],
+    [{ mode: "outbox" }, /`mode` must be/],
+    [{ timeoutMs: "5" }, /`timeoutMs` must be an integer/],
+    [{ topics: [name] }, /must be an object/],
+    [{ node: NOWHERE }, /no option `node`/],
+    [{ tls: { ca: "certs/ca.pem" } }, /not its path/],
+    [{ token: "two\nlines" }, /^TallyError: `token` must be one line of printable ASCII.$/],
+    [{ nodes: [NOWHERE], timeoutMs: 100 }, /127.0.0.1:1 did not answer/],
+    [{ topics: [topic, { name }] }, /another order/],
+  ];
+  for (const [mistake, cause] of mistakes) {
+    const options = { service: name, nodes: NODES, database: stack.adapter, ...mistake } as TallyOptions<unknown>;
+    await assert.rejects(async () => new Tally(options).start(), cause);
+  }
+  await assert.rejects(tally.send(topic, "early"), /has not started/);
+  assert.throws(() => tally.handle(topic, () => {}, { concurrency: 0 }), /`concurrency` must be/);
+  tally.handle("missing", () => {});
+  assert.throws(() => tally.handle("missing", () => {}), /has a handler for missing/);
+  await assert.rejects(tally.start(), { code: "UNKNOWN_TOPIC" });
+  assert.equal(tally.health().healthy, false);
+});
+
+test("missing tables stop the start, migrations run at once, and another database is refused", async (t) => {
+  const service = await Service.start(t);
+  await service.sql(`CREATE DATABASE ${service.name}`);
+  const other = await open("driver", DATABASE_URL.replace(/\/\w+(\?|$)/, `/${service.name}$1`));
+  const tally = new Tally({ service: `${service.name}-other`, nodes: NODES, database: other.adapter });
+  t.after(() => tally.close().then(other.close));
+  await assert.rejects(tally.start(), /table of TallyMQ is missing/);
+  await Promise.all([tally.migrate(), tally.migrate(), tally.migrate()]);
+  await tally.start();
+  await assert.rejects(
+    other.adapter.transaction((tx) => service.publish(tx, "elsewhere")),
+    /but checks look in/,
+  );
+});
+
+test("payloads are typed and validated, and other bodies are bytes", async (t) => {
+  const service = await Service.start(t, "driver", { nodes: [NOWHERE, ...NODES, NOWHERE] });
+  const { tally, name } = service;
+  const parse = (json: unknown) => (typeof json === "number" ? json : assert.fail("no number"));
+  const numbers: Topic<number> = { name, parse };
+  const parsed: Message<number>[] = [];
+  const bodies: string[] = [];
+  tally.handle(numbers, (message) => parsed.push(message));
+  tally.handle(name, ({ body }) => bodies.push(body.toString()), { group: `${name}-raw` });
+  // @ts-expect-error: the topic carries numbers.
+  await tally.send(numbers, "one", { key: "k" });
+  await tally.send(numbers, Buffer.from("secret"), { key: "k" });
+  const id = await tally.send(numbers, 3, { key: "k", tag: "t", headers: { a: "b" } });
+  await waitFor("both groups", () => parsed.length === 1 && bodies.length === 3);
+  const { signal, ...fields } = parsed[0] as Message<number>;
+  const headers = { a: "b", "content-type": "application/json" };
+  const body = Buffer.from("3");
+  assert.deepEqual(fields, { id, topic: name, key: "k", tag: "t", headers, body, payload: 3, attempt: 1 });
+  assert.equal(signal.aborted, false);
+  assert.deepEqual(bodies, ['"one"', "secret", "3"]);
+  assert.match(service.logs.join(), /payload is invalid: no number.*body is not JSON\.$/);
+  await assert.rejects(tally.send(name, Promise.resolve(1)), /is a promise/);
+  await assert.rejects(tally.send(name, 1, { key: 1 as never }), /must be a string/);
+});
+
+test("RetryLater and a caught failure of a publish each use an attempt", async (t) => {
+  const service = await Service.start(t);
+  await service.tally.send(service.topic, "a", { key: "k" });
+  await service.received(async ({ attempt }, tx) => {
+    await service.write(tx, `attempt ${attempt}`);
+    if (attempt === 1) throw new RetryLater("not yet", 20);
+    if (attempt === 2) await service.tally.publish(tx, "missing", 1).catch(String);
+  });
+  assert.deepEqual(await service.rows(), ["attempt 3"]);
+  assert.match(service.logs.join(), /^[^,]*, attempt 2: .*UNKNOWN_TOPIC/);
+});
+
+test("an outage of the broker shows in the health state, and uses no attempt", async (t) => {
+  const link = await proxy(t);
+  const service = await Service.start(t, "driver", { nodes: [link.address], timeoutMs: 3_000 });
+  await service.tally.send(service.topic, "a", { key: "k" });
+  const attempts: number[] = [];
+  await service.received(async ({ payload, attempt }, tx) => {
+    if (payload !== "a" || attempts.push(attempt) > 1) return;
+    link.setUp(false);
+    try {
+      await service.publish(tx, "lost");
+    } finally {
+      await waitFor("a problem", () => /did not answer/.test(service.tally.health().problems.join()));
+      link.setUp(true);
+    }
+  });
+  assert.deepEqual([attempts.length > 1, Math.max(...attempts)], [true, 1]);
+  await waitFor("health", () => service.tally.health().healthy);
+});
+
+test("an open transaction gets no fence, which would wait with a second connection", async (t) => {
+  const service = await Service.create(t);
+  const { adapter } = service.stack;
+  const statements: string[] = [];
+  const database: Adapter<unknown> = {
+    ...adapter,
+    query: (tx, statement) => {
+      statements.push(statement.text);
+      return adapter.query(tx, statement);
+    },
+  };
+  const tally = new Tally({ service: service.name, nodes: NODES, database, topics: [service.topic] });
+  await tally.start();
+  await service.transaction(async (tx) => {
+    await tally.publish(tx, service.topic, "slow", { key: "k" });
+    statements.length = 0;
+    await waitFor("several looks", () => statements.length > 12);
+    assert.deepEqual(
+      statements.filter((text) => !/^\s*SELECT/.test(text)),
+      [],
+    );
+  });
+  await tally.close();
+  await service.tally.start();
+  assert.deepEqual(await service.received(), ["slow"]);
+});
+
+test("markers are deleted while their neighbours belong to an open transaction", async (t) => {
+  const service = await Service.start(t);
+  const publishMany = (tx: unknown, key: string) =>
+    Promise.all(Array.from({ length: 20 }, () => service.tally.publish(tx, service.topic, "a", { key })));
+  const markers = async () => (await service.sql("SELECT 1 FROM tallymq_txn WHERE state = 1")).length;
+  const before = await markers();
+  await service.transaction(async (open) => {
+    await publishMany(open, "open");
+    await service.transaction((tx) => publishMany(tx, "committed"));
+    await waitFor("the deletion", async () => service.logs.length > 0 || (await markers()) <= before);
+  });
+  assert.deepEqual(service.logs, []);
+});
+
+test("a shutdown gives back the message of a stuck handler, which can no longer commit", async (t) => {
+  const stuck = await Service.start(t);
+  const [resumed, resume] = latch();
+  let signal: AbortSignal | undefined;
+  stuck.tally.handle(
+    stuck.topic,
+    async (message, tx) => {
+      await stuck.write(tx, "stuck");
+      signal = message.signal;
+      await resumed;
+    },
+    { leaseMs: 3_600_000 },
+  );
+  await stuck.tally.send(stuck.topic, "a", { key: "k" });
+  await waitFor("the handler", () => signal);
+  await stuck.tally.close(0);
+  assert.equal(signal?.aborted, true);
+  await assert.rejects(stuck.tally.send(stuck.topic, "late"), /is closed/);
+  resume();
+  const next = await Service.start(t, "driver", { service: stuck.name });
+  next.tally.handle(stuck.topic, ({ attempt }, tx) => stuck.write(tx, `attempt ${attempt}`));
+  await waitFor("the row", async () => (await stuck.rows()).length > 0);
+  assert.deepEqual(await stuck.rows(), ["attempt 1"]);
+});
+
+test("the test mode shows what has committed, and runs handlers in transactions", async (t) => {
+  const service = await Service.start(t, "driver", { mode: "test", nodes: [NOWHERE] });
+  const { tally, topic } = service;
+  const payloads = async () => (await tally.testing().published()).map(({ payload }) => payload);
+  await assert.rejects(tally.testing().deliver(topic, "early"), /has no handler/);
+  tally.handle(topic, async ({ payload }, tx) => {
+    await service.write(tx, payload);
+    await service.publish(tx, `${payload} reply`);
+    if (payload === "bad") throw new RangeError();
+  });
+  await tally.send(topic, "plain");
+  await tally.testing().deliver(topic, "good");
+  await assert.rejects(tally.testing().deliver(topic, "bad"), RangeError);
+  await assert.rejects(service.publish(service.stack.pool, "pool"), /needs an open transaction/);
+  assert.deepEqual([await payloads(), await service.rows()], [["plain", "good reply"], ["good"]]);
+  tally.testing().clear();
+  assert.deepEqual(await payloads(), []);
+});
+
+if (IS_POSTGRES) {
+  test("a hidden horizon is not taken for none", async (t) => {
+    const service = await Service.create(t);
+    await service.sql(`CREATE ROLE ${service.name} LOGIN IN ROLE pg_read_all_data, pg_write_all_data`);
+    const clerk = await open("driver", DATABASE_URL.replace("bank@", `${service.name}@`));
+    const tally = new Tally({ service: service.name, nodes: NODES, database: clerk.adapter, topics: [service.topic] });
+    t.after(() => tally.close().then(clerk.close));
+    tally.handle(service.topic, () => {});
+    await service.sql("ALTER TABLE tallymq_pruned ENABLE ROW LEVEL SECURITY");
+    await assert.rejects(tally.start(), /Row-level security may hide/);
+    await service.sql("ALTER TABLE tallymq_pruned DISABLE ROW LEVEL SECURITY");
+    await tally.migrate();
+    await tally.start();
+  });
+} else {
+  test("a publish takes no snapshot", async (t) => {
+    const service = await Service.start(t);
+    await service.transaction(async (tx) => {
+      await service.publish(tx, "a");
+      await service.write(service.stack.pool, "later");
+      assert.equal((await service.sql(`SELECT label FROM ${service.name}`, tx)).length, 1);
+    });
+  });
+}

@@ -1,0 +1,106 @@
+// Each driver and ORM as an application sets it up. They are loaded on demand, because all of them take a second.
+import {
+  type Adapter,
+  drizzleAdapter,
+  kyselyAdapter,
+  mysql2Adapter,
+  pgAdapter,
+  prismaAdapter,
+  typeormAdapter,
+} from "tallymq";
+
+export const STACKS = ["driver", "drizzle", "kysely", "prisma", "typeorm"] as const;
+
+/** `Tx` is hidden, so that one test serves all. */
+export interface Stack {
+  adapter: Adapter<unknown>;
+  /** What an application might pass by mistake in place of a transaction. */
+  pool: unknown;
+  close(): Promise<unknown>;
+}
+
+/** Takes a URL that begins with `postgresql:` or `mysql:`. */
+export function open(name: string, url: string, poolSize = 10): Promise<Stack> {
+  const opener = { driver, drizzle, kysely, prisma, typeorm }[name];
+  if (!opener) throw new Error(`There is no stack ${name}.`);
+  return opener(url, poolSize);
+}
+
+/** Runs SQL without parameters, and returns its rows if it has any. */
+export async function run(stack: Stack, tx: unknown, text: string): Promise<Record<string, unknown>[]> {
+  const strings = Object.assign([text], { raw: [text] });
+  return (await stack.adapter.query(tx, { text, strings, values: [] })) as Record<string, unknown>[];
+}
+
+function stackOf<Tx>(adapter: Adapter<Tx>, pool: unknown, close: () => Promise<unknown>): Stack {
+  return { adapter, pool, close };
+}
+
+const isPostgres = (url: string) => url.startsWith("postgresql:");
+
+async function pgPool(connectionString: string, max: number) {
+  const { Pool } = await import("pg");
+  const pool = new Pool({ connectionString, max });
+  return pool.on("error", () => {}).on("connect", (client) => client.on("error", () => {}));
+}
+
+async function mysqlPool(uri: string, connectionLimit: number) {
+  return (await import("mysql2/promise")).createPool({ uri, connectionLimit });
+}
+
+async function driver(url: string, size: number): Promise<Stack> {
+  if (isPostgres(url)) {
+    const pool = await pgPool(url, size);
+    return stackOf(pgAdapter(pool), pool, () => pool.end());
+  }
+  const pool = await mysqlPool(url, size);
+  return stackOf(mysql2Adapter(pool), pool, () => pool.end());
+}
+
+async function drizzle(url: string, size: number): Promise<Stack> {
+  const { sql } = await import("drizzle-orm");
+  if (isPostgres(url)) {
+    const pool = await pgPool(url, size);
+    const db = (await import("drizzle-orm/node-postgres")).drizzle(pool);
+    return stackOf(drizzleAdapter(db, sql), db, () => pool.end());
+  }
+  const pool = await mysqlPool(url, size);
+  const db = (await import("drizzle-orm/mysql2")).drizzle(pool);
+  return stackOf(drizzleAdapter(db, sql), db, () => pool.end());
+}
+
+async function kysely(url: string, size: number): Promise<Stack> {
+  const { Kysely, MysqlDialect, PostgresDialect, sql } = await import("kysely");
+  const dialect = isPostgres(url)
+    ? new PostgresDialect({ pool: await pgPool(url, size) })
+    : new MysqlDialect({ pool: (await mysqlPool(url, size)).pool as never });
+  const db = new Kysely({ dialect });
+  return stackOf(kyselyAdapter(db, sql), db, () => db.destroy());
+}
+
+async function prisma(url: string, size: number): Promise<Stack> {
+  if (isPostgres(url)) {
+    const { PrismaPg } = await import("@prisma/adapter-pg");
+    const { PrismaClient } = await import("./generated/postgresql/client.js");
+    const client = new PrismaClient({ adapter: new PrismaPg({ connectionString: url, max: size }) });
+    return stackOf(prismaAdapter(client), client, () => client.$disconnect());
+  }
+  const { PrismaMariaDb } = await import("@prisma/adapter-mariadb");
+  const { PrismaClient } = await import("./generated/mysql/client.js");
+  const { hostname, port, username, pathname } = new URL(url);
+  const pool = {
+    host: hostname,
+    port: Number(port),
+    user: username,
+    database: pathname.slice(1),
+    connectionLimit: size,
+  };
+  const client = new PrismaClient({ adapter: new PrismaMariaDb(pool, { useTextProtocol: true }) });
+  return stackOf(prismaAdapter(client), client, () => client.$disconnect());
+}
+
+async function typeorm(url: string, poolSize: number): Promise<Stack> {
+  const { DataSource } = await import("typeorm");
+  const source = await new DataSource({ type: isPostgres(url) ? "postgres" : "mysql", url, poolSize }).initialize();
+  return stackOf(typeormAdapter(source), source.manager, () => source.destroy());
+}

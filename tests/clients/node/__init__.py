@@ -1,0 +1,1 @@
+"""The TypeScript package, against real nodes and databases."""

@@ -1,0 +1,25 @@
+"""The Node.js package passes the conformance suite, with every optional feature."""
+
+import pytest
+
+from tests.conformance.runner import SNAPSHOT_SCENARIOS, assert_conforms
+from tests.support import nodejs
+
+pytestmark = [pytest.mark.needs_npm, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
+
+
+@pytest.mark.parametrize(
+    ("stack", "database"),
+    [
+        ("driver", "postgresql"),
+        pytest.param("driver", "mariadb", marks=pytest.mark.soak),
+        pytest.param("prisma", "postgresql", marks=pytest.mark.soak),
+        pytest.param("typeorm", "mariadb", marks=pytest.mark.soak),
+    ],
+)
+def test_node_conforms(stack, database, tmp_path):
+    assert_conforms([*nodejs.program("conformance"), stack], tmp_path, database)
+
+
+def test_node_leaves_the_snapshot_to_the_handler(tmp_path):
+    assert_conforms([*nodejs.program("conformance"), "driver"], tmp_path, "mariadb", SNAPSHOT_SCENARIOS)

@@ -1,0 +1,80 @@
+"""A project outside the checkout installs the packed package, and runs the code of docs/guides/node.md."""
+
+import json
+import re
+
+import pytest
+
+from tests.support import nodejs, toolchains
+from tests.support.nodes import Cluster
+from tests.support.servers import Postgres
+
+pytestmark = [pytest.mark.needs_npm, pytest.mark.needs_postgres]
+
+BLOCKS = re.findall(r"```ts\n(.*?)```", (toolchains.ROOT / "docs/guides/node.md").read_text("utf-8"), re.DOTALL)
+PUBLIC_VALUES = (
+    "Reject RetryLater Tally TallyError drizzleAdapter kyselyAdapter mysql2Adapter pgAdapter prismaAdapter"
+    " typeormAdapter"
+)
+# Sixteen callers want 1,600 of lilei's 1,000.
+CALLERS = """
+const results = await Promise.allSettled(Array.from({ length: 16 }, () => pay("lilei", "hanmeimei", 100)));
+await pay("nobody", "hanmeimei", 100).then(() => process.exit(1), () => {});
+await pay("hanmeimei", "lilei", -100).then(() => process.exit(1), () => {});
+while ((await db.select().from(account).where(gte(account.balance, 2000))).length === 0);
+await tally.close();
+await db.$client.end();
+console.log(results.filter(({ status }) => status === "fulfilled").length);
+"""
+COMMONJS = """
+import tallymq = require("tallymq");
+void import("tallymq").then(({ Reject }) => console.log(Reject === tallymq.Reject, ...Object.keys(tallymq).sort()));
+"""
+
+
+@pytest.fixture(scope="module")
+def project(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("project")
+    nodejs.build()
+    # Its script would build the package again, under the other tests.
+    packed = toolchains.run(nodejs.PACKAGE, "npm", "pack", "--ignore-scripts", f"--pack-destination={folder}").strip()
+    pinned = json.loads((nodejs.PACKAGE / "package.json").read_text("utf-8"))["devDependencies"]
+    others = [f"{name}@{pinned[name]}" for name in ("drizzle-orm", "pg", "@types/pg", "@types/node")]
+    (folder / "package.json").write_text("{}", "utf-8")
+    quick = ("--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund")
+    toolchains.run(folder, "npm", "install", *quick, f"./{packed}", *others)
+
+    bank, *_, testing = BLOCKS
+    in_test_mode = bank.replace("new Tally({", 'new Tally({ mode: "test",')
+    sources = {
+        "bank.mts": bank + CALLERS,
+        "testing.mts": f'import assert from "node:assert";\n{in_test_mode}{testing}await db.$client.end();\n',
+        "required.cts": COMMONJS,
+    }
+    for name, text in sources.items():
+        (folder / name).write_text(text, "utf-8")
+    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022", "--types", "node")
+    toolchains.run(folder, "node", str(nodejs.PACKAGE / "node_modules/.bin/tsc"), *options, *sources)
+    return folder
+
+
+def test_the_bank_is_exact_with_concurrent_callers_and_can_be_tested_without_a_node(project, tmp_path):
+    balances = "SELECT balance FROM account ORDER BY id DESC"
+    with Postgres() as server, server.connect() as db:
+        db.execute((toolchains.EXAMPLES / "accounts.sql").read_text("utf-8"))
+        # The example must not depend on it.
+        db.execute("ALTER TABLE account DROP CONSTRAINT account_balance_check")
+        with Cluster.create(tmp_path, node_count=1) as cluster:
+            cluster.start()
+            paid = toolchains.run(
+                project, "node", "bank.mjs", DATABASE_URL=server.url, TALLYMQ_SERVER=cluster.addresses
+            )
+        assert (int(paid), db.execute(balances).fetchall()) == (10, [(0,), (2000,)])
+
+        db.execute("UPDATE account SET balance = 1000")
+        toolchains.run(project, "node", "testing.mjs", DATABASE_URL=server.url)
+        assert db.execute(balances).fetchall() == [(900,), (1100,)]
+
+
+def test_both_module_systems_get_one_copy_with_the_public_names(project):
+    assert toolchains.run(project, "node", "required.cjs").split() == ["true", *PUBLIC_VALUES.split()]

@@ -1,0 +1,69 @@
+"""Runs the tests in clients/node/test against real nodes and databases, and the package's static checks."""
+
+import json
+from importlib.metadata import version
+
+import pytest
+
+from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.identity import identify
+from tallymq.admin import AccessKey
+from tests.support import nodejs, toolchains
+from tests.support.credentials import enable_authorization
+from tests.support.nodes import Cluster
+from tests.support.servers import MariaDb, MySql, Postgres
+
+
+def assert_node_tests_pass(name, cluster, server, **variables):
+    url = server.url if isinstance(server, Postgres) else f"mysql://root@127.0.0.1:{server.port}/bank"
+    _, script = nodejs.program(f"{name}.test")
+    variables |= {"TEST_NODES": cluster.addresses, "TEST_DATABASE": url}
+    assert "# fail 0" in toolchains.run(nodejs.PACKAGE, "node", "--test-reporter=tap", script, **variables)
+
+
+@pytest.mark.needs_npm
+@pytest.mark.parametrize(
+    "database",
+    [
+        pytest.param(Postgres, marks=pytest.mark.needs_postgres),
+        pytest.param(MariaDb, marks=pytest.mark.needs_mariadb),
+        pytest.param(MySql, marks=[pytest.mark.soak, pytest.mark.needs_mysql]),
+    ],
+)
+def test_the_adapters_and_the_client(database, tmp_path):
+    with Cluster.create(tmp_path, node_count=1) as cluster, database() as server:
+        cluster.start()
+        for name in ("adapters", "client"):
+            assert_node_tests_pass(name, cluster, server)
+        # Python can answer the checks of Node.js only if both name the database alike, through every ORM.
+        with server.connect() as db, db.cursor() as cursor:
+            stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
+            cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")
+            assert list(cursor.fetchall()) == [("server {:016x} {:016x}".format(*stamp),)]
+
+
+@pytest.mark.soak
+@pytest.mark.needs_npm
+@pytest.mark.needs_postgres
+def test_tls_and_tokens(tmp_path):
+    with Cluster.create(tmp_path, operator="operator") as secure, Postgres() as server:
+        secure.start()
+        variables = {
+            "TEST_TOKEN": enable_authorization(secure, "root"),
+            "TEST_UNKNOWN_TOKEN": AccessKey.generate().credential,
+            "TEST_CERTIFICATES": str(tmp_path / "certs"),
+        }
+        assert_node_tests_pass("secure", secure, server, **variables)
+
+
+@pytest.mark.needs_npm
+def test_the_package_is_linted():
+    nodejs.build()
+    assert "Found 0 warnings and 0 errors" in toolchains.run(nodejs.PACKAGE, "npm", "run", "lint")
+
+
+def test_the_package_has_the_products_version_and_names_no_registry():
+    manifest = json.loads((nodejs.PACKAGE / "package.json").read_text("utf-8"))
+    assert manifest["version"] == version("tallymq")
+    assert f"tallymq-{manifest['version']}.tgz" in (toolchains.ROOT / "docs/guides/node.md").read_text("utf-8")
+    assert '"resolved"' not in (nodejs.PACKAGE / "package-lock.json").read_text("utf-8")
