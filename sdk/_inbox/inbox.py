@@ -30,7 +30,7 @@ from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.sql import pruning
-from tallymq.exceptions import TallyError
+from tallymq.exceptions import StaleAttempt, TallyError
 from tallymq.types import Message, Reject, Repeat, RetryLater
 
 log = logging.getLogger("tallymq")
@@ -455,7 +455,8 @@ class Inbox:
             return
         if is_lost:
             raise ConnectionLost(f"{type(error).__name__}: {error}") from error
-        if self._published is not None and isinstance(error, TallyError) and error.retryable:
+        is_of_sending = self._published is not None and not isinstance(error, StaleAttempt)
+        if is_of_sending and isinstance(error, TallyError) and error.retryable:
             raise SendFailed(str(error)) from error
 
 
