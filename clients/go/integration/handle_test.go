@@ -12,6 +12,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"tallymq.example/tallymq"
+	"tallymq.example/tallymq/tallysql"
 )
 
 func apply(_ context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
@@ -68,6 +69,22 @@ func TestPartlyCommittedHandlerMakesDeadLetter(t *testing.T) {
 		d.publish(s.client, "k", "a")
 		equal(d.T, strings.Contains(d.deadLetters(1)[0].Reason, "a part of its work"), true)
 		equal(d.T, d.effects(), []string{"before"})
+	})
+}
+
+func TestHandlerLearnsOfRowsThatItLeftOpen(t *testing.T) {
+	forDrivers(t, []string{"mysql"}, func(d *database) {
+		client, s := d.sqlStore(d.open(d.driver, d.source), tallymq.Config{})
+		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx tallysql.Tx, _ *tallymq.Delivery, _ *tallymq.Out) error {
+			statement, err := tx.PrepareContext(ctx, "SELECT 1 UNION SELECT 2")
+			if err != nil {
+				return err
+			}
+			return errorOf(statement.Query())
+		})
+		d.start(s.Run)
+		d.publish(client, "k", "a")
+		wantText(d.T, d.deadLetters(1)[0].Reason, "rows that were not closed")
 	})
 }
 

@@ -253,10 +253,15 @@ func (g *Guard) Confirm(ctx context.Context, c Conn, wantsKey bool) (string, err
 		_ = c.run(ctx, c.Dialect.Mark()) // It has no effect in a transaction that has failed or ended.
 	}
 	key, err := c.readMark(ctx, wantsKey)
-	if err != nil && !errors.Is(err, ErrEnded) && ctx.Err() == nil {
-		err = fmt.Errorf("tallymq: nothing was committed, because the connection is broken or has rows that were not closed: %w", err)
+	return key, explainUnusable(ctx, err)
+}
+
+// explainUnusable names the likely causes if the client's first statement after the application's code has failed.
+func explainUnusable(ctx context.Context, err error) error {
+	if err == nil || errors.Is(err, ErrEnded) || ctx.Err() != nil {
+		return err
 	}
-	return key, err
+	return fmt.Errorf("tallymq: nothing was committed, because the connection is broken or has rows that were not closed: %w", err)
 }
 
 func (c Conn) readMark(ctx context.Context, wantsKey bool) (string, error) {

@@ -61,8 +61,10 @@ func (c Conn) LockKey(ctx context.Context, inbox Inbox, name string, queue, toke
 }
 
 // IsBelowWatermark reports whether a delivery is stale by its queue's watermark. LockKey must have locked its key.
+// It is the first statement after the handler.
 func (c Conn) IsBelowWatermark(ctx context.Context, inbox Inbox, queue, token int64) (bool, error) {
-	return c.exists(ctx, selectHigher, inbox.Group, inbox.Topic, fmt.Sprint(watermarkPrefix, queue), token)
+	isBelow, err := c.exists(ctx, selectHigher, inbox.Group, inbox.Topic, fmt.Sprint(watermarkPrefix, queue), token)
+	return isBelow, explainUnusable(ctx, err)
 }
 
 // raise upserts a row and keeps the higher token. On PostgreSQL it returns that token and the isolation level.
