@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager, suppress
 
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.received import Work
-from tallymq._inbox.inbox import EndedByHandler
+from tallymq._inbox.inbox import EndedByHandler, NeedsOwnSnapshot
 
 log = logging.getLogger("tallymq")
 
@@ -47,13 +47,23 @@ class GroupCommit:
                     has_turn = await self._turn.acquire()
         try:
             yield works if self._spec.concurrency == 1 else sorted(works, key=lambda work: work.message.key_bytes)
+        except NeedsOwnSnapshot:
+            self.is_allowed = False
+            log.warning(
+                "The handler of %s, group %s, gets a transaction for each message from now on: its first plain SELECT "
+                "follows a lock or a write, and at MySQL's REPEATABLE READ would read an earlier message's snapshot. "
+                "To keep group commit, set its connections to READ COMMITTED",
+                self._spec.topic,
+                self._spec.group,
+            )
+            raise
         except EndedByHandler:
             self.is_allowed = False
             log.error(
                 "The handler of %s, group %s, gets a transaction for each message from now on: it calls a "
                 "stored procedure, uses a temporary table that a commit empties, has listeners before and after a "
-                "commit, adds a listener to its db, takes a lock and then reads at MySQL's REPEATABLE READ, commits "
-                'with guard=False, or uses sqlite3 or psycopg2 with guard="connection"',
+                "commit, adds a listener to its db, commits with guard=False, or uses sqlite3 or psycopg2 with "
+                'guard="connection"',
                 self._spec.topic,
                 self._spec.group,
             )

@@ -59,6 +59,10 @@ class EndedByHandler(SplitBatch):
     """
 
 
+class NeedsOwnSnapshot(EndedByHandler):
+    """The handler reads after a lock or a write, and relies on a commit to have ended MySQL's previous snapshot."""
+
+
 class _Repeat(Exception):
     """Raised to run the handler's transaction again at once: see `Guard.needs_repeat`."""
 
@@ -214,7 +218,9 @@ class Inbox:
         yield from self._claim.confirm(adapter, connection, messages[0].inbox_id, guard)
         if adapter.dialect == "mysql":
             yield from execute(adapter, connection, self.key_locks.check_watermarks(messages))
-        if len(calls) > 1 and (yield from guard.transaction.misses_commits()):
+        if len(calls) > 1 and (yield from guard.transaction.needs_own_snapshots()):
+            raise NeedsOwnSnapshot
+        if len(calls) > 1 and (yield from guard.transaction.uses_temporary_tables()):
             raise EndedByHandler
         if has_cursor:
             yield adapter.execute(connection, steps.Statement(f"CLOSE {_GROUP_CURSOR}"))

@@ -222,11 +222,10 @@ class Transaction:
             # After an error that the application caught, COMMIT would roll back silently. This query fails instead.
             yield self._link.execute(Statement("SELECT 1"))
 
-    def misses_commits(self) -> Flow[bool]:
-        """Once the guard has stopped, return whether a commit between the calls would have made a difference.
+    def needs_own_snapshots(self) -> Flow[bool]:
+        """Once the guard has stopped, return whether a call may have read old data from an earlier call's snapshot."""
+        return self.first_reads is not None and (yield from self.first_reads.need_own_snapshots(self._link.execute))
 
-        It would have renewed MySQL's snapshot, or cleaned a temporary table of PostgreSQL up.
-        """
-        if self.first_reads is not None:
-            return (yield from self.first_reads.need_own_snapshots(self._link.execute))
+    def uses_temporary_tables(self) -> Flow[bool]:
+        """Once the guard has stopped, return whether a commit between the calls would have cleaned a table up."""
         return self.effects is not None and bool((yield from self.effects.cleanups()) or self.effects.unknown)

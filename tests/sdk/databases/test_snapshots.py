@@ -111,7 +111,7 @@ def test_reading_the_horizons_needs_only_select_and_takes_no_snapshot(bank, monk
         ("READ COMMITTED", [LOCK, COUNT_SOLD], True),
     ],
 )
-def test_a_handler_that_locks_and_then_reads_shares_no_snapshot(bank, broker, isolation, statements, has_groups):
+def test_a_read_after_a_lock_shares_no_snapshot(bank, broker, caplog, isolation, statements, has_groups):
     def connect():
         connection = bank.connect()
         connection.cursor().execute(f"SET SESSION TRANSACTION ISOLATION LEVEL {isolation}")
@@ -132,3 +132,6 @@ def test_a_handler_that_locks_and_then_reads_shares_no_snapshot(bank, broker, is
         tally.start()
         broker.wait_until_idle(WAIT_S)
     assert committed[-3:] == ([0, 0, 0] if has_groups else [0, 1, 2])
+    notices = [each for each in caplog.records if "a transaction for each message" in each.message]
+    assert [each.levelname for each in notices] == ([] if has_groups else ["WARNING"])
+    assert all("READ COMMITTED" in each.message for each in notices)
