@@ -1,14 +1,15 @@
 """A client that follows the steps of docs/guides/other-languages.md on PostgreSQL, and has no code for checks.
 
-Its service starts `tallymq relay` for them. Its receiver has only the steps that concern an early end.
+Its service starts `tallymq relay` for them. Its receiver has only the steps that concern its read-only connection.
 """
 
 import asyncio
 import json
+import logging
 import secrets
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from typing import Any
 
 import grpc
@@ -29,6 +30,24 @@ async def run(db: psycopg.AsyncConnection, name: str, *values: object) -> tuple 
     return await cursor.fetchone() if cursor.description else None
 
 
+@asynccontextmanager
+async def own_transaction(db: psycopg.AsyncConnection) -> AsyncIterator[None]:
+    """Run statements of the client, and only log their errors."""
+    try:
+        await db.execute(BEGIN)
+        try:
+            yield
+        finally:
+            await db.execute("COMMIT")  # After a failed statement, this rolls back.
+    except (psycopg.Error, grpc.RpcError):
+        logging.getLogger(__name__).exception("A step after the application's transaction has failed")
+
+
+async def require_mark(db: psycopg.AsyncConnection) -> None:
+    if not await run(db, "select_mark"):
+        raise RuntimeError("the transaction has ended early, and a part of it may have committed")
+
+
 class Client:
     def __init__(self, settings: Command, pool: Any, channel: grpc.aio.Channel) -> None:
         self._settings = settings
@@ -39,7 +58,14 @@ class Client:
         async with self._pool.connection() as db:
             await db.set_autocommit(True)
             async with self._transaction(db) as publish:
-                await obey({"event": "ready", "id": identifier}, self._pool, db, publish)
+
+                async def publish_if_intact(topic: str, key: str, body: dict[str, str]) -> None:
+                    await require_mark(db)
+                    await publish(topic, key, body)
+
+                await run(db, "leave_mark")
+                await obey({"event": "ready", "id": identifier}, self._pool, db, publish_if_intact)
+                await require_mark(db)
 
     @asynccontextmanager
     async def _transaction(self, db: psycopg.AsyncConnection) -> AsyncIterator[Publish]:
@@ -70,7 +96,7 @@ class Client:
     async def _decide(self, db: psycopg.AsyncConnection, prepared: list[broker_pb2.PrepareTransactionReply]) -> None:
         for each in prepared:
             request = broker_pb2.EndTransactionRequest(transaction_id=each.transaction_id)
-            with suppress(psycopg.Error, grpc.RpcError):
+            async with own_transaction(db):
                 if await run(db, "select_state", each.id) == (1,):
                     await self._broker.Commit(request, timeout=TIMEOUT_S)
                     await run(db, "delete_marker", each.id)
@@ -92,9 +118,14 @@ class Client:
                     try:
                         await self._handle(db, message)
                     except ExceptionGroup:
+                        async with own_transaction(db):
+                            await run(db, "lock_key", *self._key_lock(message))
                         await self._broker.Nack(broker_pb2.NackRequest(receipts=[message.receipt]))
                     else:
                         await self._broker.Ack(broker_pb2.AckRequest(receipts=[message.receipt]))
+
+    def _key_lock(self, message: broker_pb2.ReceivedMessage) -> tuple[object, ...]:
+        return self._settings["service"], message.topic, message.key_hash, message.queue, message.fencing_token
 
     async def _handle(self, db: psycopg.AsyncConnection, message: broker_pb2.ReceivedMessage) -> None:
         row = (self._settings["service"], message.inbox_id, message.topic, message.queue, message.offset)

@@ -5,11 +5,38 @@ import sys
 import pytest
 
 from tests.conformance import receiving, sending
+from tests.conformance.rig import Rig, expect, scenario
 from tests.conformance.runner import SCENARIOS, assert_conforms
+from tests.conformance.sending import play
 from tests.conftest import ROOT
 
 COMMAND = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.conformance.contract_program"]
+
+
+@scenario("transactions-that-end-early")
+def a_publish_after_an_early_end_fails(rig: Rig) -> None:
+    """This is no rule for every client: one that defers the ROLLBACK may let the application go on."""
+    rig.start(topic="")
+    for label, ending in (("autocommit", ["ROLLBACK"]), ("begun-again", ["ROLLBACK", "BEGIN"])):
+        rig.expect_agreement(play(rig, rig.program.begin(label), "write", *ending, "publish", "return"))
+
+
+@scenario("markers")
+def the_steps_after_a_handler_work_on_its_connection(rig: Rig) -> None:
+    """No check comes that could cover for them."""
+    rig.start()
+    play(rig, rig.deliver("second-try"), "write", "publish", "throw")
+    handler = rig.program.handler()
+    expect("the key locks after a failure", rig.database.run("SELECT COUNT(*) FROM tallymq_turn"), [1])
+    rig.forward(handler)
+    rig.drain()
+    expect("the messages", rig.published(), ["second-try"])
+    expect("the markers", rig.database.run("SELECT txn_id FROM tallymq_txn"), [])
+
+
 QUICK = [
+    a_publish_after_an_early_end_fails,
+    the_steps_after_a_handler_work_on_its_connection,
     sending.a_check_on_a_copy_rolls_nothing_back,
     sending.a_sender_dies_at_each_step,
     sending.a_sender_rolls_back_early,
