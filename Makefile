@@ -31,7 +31,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 # The tests start hundreds of programs. Without cached bytecode each of them would compile all of TallyMQ.
 export PYTHONDONTWRITEBYTECODE :=
 # The programs that .ci/provision installs.
-export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(PATH):/usr/local/go/bin
+export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/build/rclone/bin:$(CURDIR)/build/packaging-tools/bin:$(CURDIR)/build/go-toolchain/bin:$(CURDIR)/build/nodejs/bin:$(PATH):/usr/local/go/bin
 
 .PHONY: help setup constraints demo demo-cluster bank test check format lint imports types stubs verify-stubs long \
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \

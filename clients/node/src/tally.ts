@@ -1,9 +1,13 @@
 import { encode } from "./common/encoding.js";
 import { Problems } from "./common/problems.js";
 import { check, checkRange, type Settings, type Subscription, settingsOf, subscriptionOf } from "./common/settings.js";
+import { within } from "./common/time.js";
 import { BrokerEngine, type Engine } from "./engine.js";
+import { TallyError } from "./errors.js";
+import { doomWithoutAnchor } from "./tables/anchor.js";
 import { Database } from "./tables/database.js";
 import { createTables } from "./tables/schema.js";
+import { Session } from "./tables/sql.js";
 import { TestEngine } from "./testing.js";
 import type { Exactly, HandleOptions, Handler, Health, PublishOptions, TallyOptions, Testing, Topic } from "./types.js";
 
@@ -52,7 +56,8 @@ export class Tally<Tx = unknown> {
   /**
    * Creates the declared topics, and starts to answer checks and to run handlers. After a failure, it can be repeated.
    *
-   * @throws TallyError if the database or the broker is unreachable, or a table, topic or grant is missing
+   * @throws TallyError if the database or the broker is unreachable, or a table, a topic or a consumer's grant is
+   * missing
    */
   async start(): Promise<void> {
     check(!this.closing, CLOSED);
@@ -77,7 +82,12 @@ export class Tally<Tx = unknown> {
     payload: Exactly<Payload> | Uint8Array,
     options: PublishOptions = {},
   ): Promise<void> {
-    await this.started().publisher.publish(tx, () => encode(topic, payload, options), options.signal);
+    if (!this.engine) {
+      // The kind of database may not be known yet, and does not matter here.
+      await doomWithoutAnchor(new Session((statement) => this.settings.database.query(tx, statement), false));
+      throw this.notRunning();
+    }
+    await this.engine.publisher.publish(tx, () => encode(topic, payload, options), options.signal);
   }
 
   /**
@@ -127,7 +137,8 @@ export class Tally<Tx = unknown> {
 
   /**
    * Gives back the messages whose handlers have not begun, waits for running handlers and open transactions, and sends
-   * their outcomes. It leaves your pool open. It does not throw for an outage.
+   * their outcomes. It also waits for a start that is under way, which then fails. It leaves your pool open. It does not
+   * throw for an outage.
    *
    * @param timeoutMs - how long it waits. It returns about 2 s later at most, and the remaining handlers cannot commit.
    */
@@ -152,12 +163,17 @@ export class Tally<Tx = unknown> {
   }
 
   private async shutDown(timeoutMs: number): Promise<void> {
-    await this.engine?.close(timeoutMs);
+    if (this.engine) await this.engine.close(timeoutMs);
+    else await within(timeoutMs, Promise.allSettled([this.starting]));
     this.engine = undefined;
   }
 
   private started(): Engine<Tx> {
-    check(this.engine !== undefined, this.closing ? CLOSED : NOT_STARTED);
+    if (!this.engine) throw this.notRunning();
     return this.engine;
+  }
+
+  private notRunning(): TallyError {
+    return new TallyError(this.closing ? CLOSED : NOT_STARTED);
   }
 }

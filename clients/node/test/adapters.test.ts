@@ -1,11 +1,30 @@
 // What must hold with each driver and ORM.
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { Reject } from "tallymq";
+import { inspect } from "node:util";
+import { drizzleAdapter, mysql2Adapter, pgAdapter, Reject, Tally } from "tallymq";
 import { STACKS } from "./stacks.js";
-import { IS_POSTGRES, latch, Service, waitFor } from "./support.js";
+import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 const fail = () => Promise.reject(new Error("out of stock"));
+
+test("a single connection is refused", async (t) => {
+  const { sql } = await import("drizzle-orm");
+  if (IS_POSTGRES) {
+    const client = new (await import("pg")).Client(DATABASE_URL);
+    const db = (await import("drizzle-orm/node-postgres")).drizzle(client);
+    assert.throws(() => drizzleAdapter(db, sql), /needs Drizzle on a pool/);
+    assert.throws(() => pgAdapter(client as never), /needs a pool/);
+  } else {
+    const connection = await (await import("mysql2/promise")).createConnection(DATABASE_URL);
+    const withCallbacks = (await import("mysql2")).createPool(DATABASE_URL);
+    t.after(() => Promise.all([connection.end(), withCallbacks.promise().end()]));
+    const { drizzle } = await import("drizzle-orm/mysql2");
+    assert.throws(() => drizzleAdapter(drizzle(connection), sql), /needs Drizzle on a pool/);
+    assert.doesNotThrow(() => drizzleAdapter(drizzle(withCallbacks), sql));
+    for (const wrong of [connection, withCallbacks]) assert.throws(() => mysql2Adapter(wrong as never), /needs a pool/);
+  }
+});
 
 for (const stack of STACKS) {
   describe(stack, () => {
@@ -31,7 +50,15 @@ for (const stack of STACKS) {
     test("a pool is refused, and a caught failure of a publish commits nothing", async (t) => {
       const service = await Service.start(t, stack);
       await assert.rejects(service.publish(service.stack.pool, "pool"), /needs an open transaction/);
+      const options = { service: service.name, database: service.stack.adapter, mode: "test" } as const;
+      const unstarted = new Tally(options);
+      const closed = new Tally(options);
+      await closed.start();
+      await closed.close();
+      await assert.rejects(closed.publish(service.stack.pool, service.name, 1), /is closed/);
       const mistakes = [
+        (tx: unknown) => assert.rejects(unstarted.publish(tx, service.name, 1), /has not started/),
+        (tx: unknown) => assert.rejects(closed.publish(tx, service.name, 1), /is closed/),
         (tx: unknown) => assert.rejects(service.tally.publish(tx, "missing", 1), { code: "UNKNOWN_TOPIC" }),
         (tx: unknown) => assert.rejects(service.tally.publish(tx, service.name, 1n), /cannot be written as JSON/),
       ];
@@ -66,6 +93,39 @@ for (const stack of STACKS) {
       await Promise.all(late);
       assert.deepEqual(await service.received(), []);
       assert.equal((await service.rows()).length, 7);
+    });
+
+    test("a publish that the rollback of a savepoint overtakes is not sent, and the transaction goes on", async (t) => {
+      const service = await Service.start(t, stack);
+      const wanted: string[] = [];
+      const overtake = async (tx: unknown, place: string) => {
+        // The other branch fails after each number of statements, by itself or in the database.
+        for (let statements = 0; statements < 8; statements++) {
+          const late: Promise<unknown>[] = [];
+          const nested = service.savepoint(tx, async (inner) => {
+            late.push(Promise.allSettled([service.publish(inner, "first"), service.publish(inner, "second")]));
+            for (let count = 0; count < statements >> 1; count++) await service.sql("SELECT 1", inner);
+            await (statements % 2 ? service.sql("SELECT missing", inner) : fail());
+          });
+          await assert.rejects(nested, /out of stock|missing/);
+          wanted.push(`${place} ${statements}`);
+          await Promise.all([...late, service.publish(tx, `${place} ${statements}`)]);
+        }
+      };
+      await service.transaction((tx) => overtake(tx, "sender"));
+      if (!service.stack.nest) return assert.deepEqual(await service.received(), wanted);
+      // One stack is enough to show that a handler goes on too.
+      const attempts: number[] = [];
+      const received: string[] = [];
+      service.tally.handle(service.topic, async ({ payload, attempt }, tx) => {
+        if (payload === "sender 7") {
+          attempts.push(attempt);
+          await overtake(tx, "handler");
+        }
+        received.push(payload);
+      });
+      await waitFor("the last message", () => received.includes("handler 7") || attempts.length > 1);
+      assert.deepEqual([received, attempts], [wanted, [1]]);
     });
 
     test("a handler's work applies once, through failures, duplicates and its own ROLLBACK", async (t) => {
@@ -126,5 +186,24 @@ for (const stack of STACKS) {
         [wanted],
       );
     });
+  });
+}
+
+for (const stack of ["drizzle", "typeorm"]) {
+  test(`a dead letter's log has no values of a statement of ${stack}`, async (t) => {
+    const service = await Service.start(t, stack);
+    const strings = ["SELECT missing, ", ""];
+    const statement = {
+      text: strings.join(IS_POSTGRES ? "$1" : "?"),
+      strings: Object.assign([...strings], { raw: strings }),
+      values: ["top secret"],
+    };
+    await service.tally.send(service.topic, "a", { key: "k" });
+    await service.received((_, tx) =>
+      service.stack.adapter.query(tx, statement).catch((cause) => Promise.reject(new Reject("bad", { cause }))),
+    );
+    const logged = inspect([service.logs, service.logged], { depth: null });
+    assert.match(logged, /Reject: bad.*column.*missing/s);
+    assert.doesNotMatch(logged, /top secret/);
   });
 }

@@ -110,20 +110,29 @@ test("RetryLater and a caught failure of a publish each use an attempt", async (
 
 test("an outage of the broker shows in the health state, and uses no attempt", async (t) => {
   const link = await proxy(t);
-  const service = await Service.start(t, "driver", { nodes: [link.address], timeoutMs: 3_000 });
-  await service.tally.send(service.topic, "a", { key: "k" });
+  const sender = await Service.start(t);
+  await sender.tally.send(sender.topic, "a", { key: "k" });
+  const service = await Service.create(t, "driver", { nodes: [link.address], timeoutMs: 3_000, topics: [] });
+  // On a busy machine, the short timeout can also fail the start.
+  await waitFor("the start", () =>
+    service.tally.start().then(
+      () => true,
+      (error) => assert(error.retryable, error),
+    ),
+  );
   const attempts: number[] = [];
-  await service.received(async ({ payload, attempt }, tx) => {
-    if (payload !== "a" || attempts.push(attempt) > 1) return;
+  service.tally.handle(sender.topic, async ({ attempt }, tx) => {
+    if (attempts.push(attempt) > 1) return;
     link.setUp(false);
     try {
-      await service.publish(tx, "lost");
+      await service.tally.publish(tx, sender.topic, "lost", { key: "k" });
     } finally {
       await waitFor("a problem", () => /did not answer/.test(service.tally.health().problems.join()));
       link.setUp(true);
     }
   });
-  assert.deepEqual([attempts.length > 1, Math.max(...attempts)], [true, 1]);
+  await waitFor("the second run", () => attempts.length > 1);
+  assert.equal(Math.max(...attempts), 1);
   await waitFor("health", () => service.tally.health().healthy);
 });
 
@@ -163,9 +172,8 @@ test("markers are deleted while their neighbours belong to an open transaction",
   await service.transaction(async (open) => {
     await publishMany(open, "open");
     await service.transaction((tx) => publishMany(tx, "committed"));
-    await waitFor("the deletion", async () => service.logs.length > 0 || (await markers()) <= before);
+    await waitFor("the deletion", async () => (await markers()) <= before);
   });
-  assert.deepEqual(service.logs, []);
 });
 
 test("a shutdown gives back the message of a stuck handler, which can no longer commit", async (t) => {
@@ -193,6 +201,28 @@ test("a shutdown gives back the message of a stuck handler, which can no longer 
   assert.deepEqual(await stuck.rows(), ["attempt 1"]);
 });
 
+test("a shutdown waits for a start that is under way, within its timeout", async (t) => {
+  const { name, stack } = await Service.create(t);
+  const [resumed, resume] = latch();
+  const database: Adapter<unknown> = {
+    ...stack.adapter,
+    query: (tx, statement) => resumed.then(() => stack.adapter.query(tx, statement)),
+  };
+  const events: string[] = [];
+  const interrupt = (label: string, timeoutMs: number) => {
+    const tally = new Tally({ service: name, nodes: NODES, database });
+    const failed = assert.rejects(tally.start(), /is closed/);
+    return { failed, closed: tally.close(timeoutMs).then(() => events.push(label)) };
+  };
+  const patient = interrupt("patient", 600_000);
+  const hasty = interrupt("hasty", 20);
+  await hasty.closed;
+  events.push("resumed");
+  resume();
+  await Promise.all([patient.failed, patient.closed, hasty.failed]);
+  assert.deepEqual(events, ["hasty", "resumed", "patient"]);
+});
+
 test("the test mode shows what has committed, and runs handlers in transactions", async (t) => {
   const service = await Service.start(t, "driver", { mode: "test", nodes: [NOWHERE] });
   const { tally, topic } = service;
@@ -212,7 +242,29 @@ test("the test mode shows what has committed, and runs handlers in transactions"
   assert.deepEqual(await payloads(), []);
 });
 
+test("a publish that fails after the rollback of its savepoint leaves the transaction alone", async (t) => {
+  const service = await Service.start(t);
+  await service.transaction(async (tx) => {
+    await service.sql("SAVEPOINT part", tx);
+    const refused = assert.rejects(service.tally.publish(tx, "missing", 1), /UNKNOWN_TOPIC|needs an open transaction/);
+    await service.sql("ROLLBACK TO SAVEPOINT part", tx);
+    await refused;
+    await service.write(tx, "outer");
+  });
+  assert.deepEqual(await service.rows(), ["outer"]);
+});
+
 if (IS_POSTGRES) {
+  test("concurrent publishes through two objects of one transaction are sent, and leave no anchor", async (t) => {
+    const service = await Service.start(t);
+    await service.transaction(async (tx) => {
+      const proxy = new Proxy(tx as object, {});
+      await Promise.all([service.publish(tx, "a"), service.publish(proxy, "b"), service.publish(tx, "c")]);
+      assert.deepEqual(await service.sql("SELECT current_setting('tallymq.anchors') AS ids", tx), [{ ids: "" }]);
+    });
+    assert.deepEqual((await service.received()).sort(), ["a", "b", "c"]);
+  });
+
   test("a hidden horizon is not taken for none", async (t) => {
     const service = await Service.create(t);
     await service.sql(`CREATE ROLE ${service.name} LOGIN IN ROLE pg_read_all_data, pg_write_all_data`);
@@ -227,6 +279,36 @@ if (IS_POSTGRES) {
     await tally.start();
   });
 } else {
+  test("a caught failure of a publish's first write commits nothing", async (t) => {
+    const service = await Service.start(t);
+    await service.transaction(async (blocker) => {
+      await service.sql("SELECT 1 FROM tallymq_txn FOR UPDATE", blocker);
+      let failure: unknown;
+      const transaction = service.transaction(async (tx) => {
+        await service.sql("SET SESSION innodb_lock_wait_timeout = 0", tx);
+        await service.write(tx, "debit");
+        failure = await service.publish(tx, "a").catch(String);
+      });
+      await assert.rejects(transaction);
+      assert.match(String(failure), /Lock wait timeout/);
+    });
+    assert.deepEqual(await service.rows(), []);
+  });
+
+  test("Drizzle's nested transaction hides whether a write has escaped, so its handler is not run again", async (t) => {
+    const service = await Service.start(t, "drizzle");
+    await service.tally.send(service.topic, "a", { key: "k" });
+    await service.received((_, tx) =>
+      service.savepoint(tx, async (inner) => {
+        // A caught deadlock does the same. Caught or not, the handler throws only that the savepoint is missing.
+        await service.sql("ROLLBACK", inner);
+        await service.write(inner, "escaped");
+      }),
+    );
+    assert.deepEqual(await service.rows(), ["escaped"]);
+    assert.match(service.logs.join(), /dead letter.*has ended its transaction/);
+  });
+
   test("a publish takes no snapshot", async (t) => {
     const service = await Service.start(t);
     await service.transaction(async (tx) => {

@@ -16,6 +16,8 @@ export interface Stack {
   adapter: Adapter<unknown>;
   /** What an application might pass by mistake in place of a transaction. */
   pool: unknown;
+  /** The ORM's own nested transaction. */
+  nest?: (tx: unknown, work: (tx: unknown) => Promise<unknown>) => Promise<unknown>;
   close(): Promise<unknown>;
 }
 
@@ -59,14 +61,16 @@ async function driver(url: string, size: number): Promise<Stack> {
 
 async function drizzle(url: string, size: number): Promise<Stack> {
   const { sql } = await import("drizzle-orm");
+  const nest: Stack["nest"] = (tx, work) =>
+    (tx as { transaction(run: typeof work): Promise<unknown> }).transaction(work);
   if (isPostgres(url)) {
     const pool = await pgPool(url, size);
     const db = (await import("drizzle-orm/node-postgres")).drizzle(pool);
-    return stackOf(drizzleAdapter(db, sql), db, () => pool.end());
+    return { ...stackOf(drizzleAdapter(db, sql), db, () => pool.end()), nest };
   }
   const pool = await mysqlPool(url, size);
   const db = (await import("drizzle-orm/mysql2")).drizzle(pool);
-  return stackOf(drizzleAdapter(db, sql), db, () => pool.end());
+  return { ...stackOf(drizzleAdapter(db, sql), db, () => pool.end()), nest };
 }
 
 async function kysely(url: string, size: number): Promise<Stack> {

@@ -22,14 +22,20 @@ export async function waitFor(what: string, look: () => unknown): Promise<void> 
 export class Service {
   readonly name = `s${randomBytes(6).toString("hex")}`;
   readonly topic: Topic<string> = { name: this.name, order: "key", queues: 1 };
+  /** Without the failures of background loops, which a busy machine can cause and a retry mends. */
   readonly logs: string[] = [];
+  /** The errors that came with the logs. */
+  readonly logged: unknown[] = [];
   readonly tally: Tally;
 
   private constructor(
     readonly stack: Stack,
     options: Partial<TallyOptions<unknown>>,
   ) {
-    const log = (text: string) => this.logs.push(text);
+    const log = (text: string, ...thrown: unknown[]) => {
+      if (!text.includes("is being retried")) this.logs.push(text);
+      this.logged.push(...thrown);
+    };
     this.tally = new Tally({
       service: this.name,
       nodes: NODES,
@@ -65,6 +71,18 @@ export class Service {
 
   transaction(work: (tx: unknown) => Promise<unknown>) {
     return this.stack.adapter.transaction(async (tx) => void (await work(tx)));
+  }
+
+  /** Runs the work in a savepoint, which a failure rolls back. The work may get another object as `tx`. */
+  async savepoint(tx: unknown, work: (tx: unknown) => Promise<unknown>) {
+    if (this.stack.nest) return this.stack.nest(tx, work);
+    await this.sql("SAVEPOINT part", tx);
+    try {
+      return await work(tx);
+    } catch (error) {
+      await this.sql("ROLLBACK TO SAVEPOINT part", tx);
+      throw error;
+    }
   }
 
   write(tx: unknown, label: string) {

@@ -1,8 +1,12 @@
+import { check } from "../common/settings.js";
 import type { Adapter, Isolation } from "./adapter.js";
+
+/** A member that only a pool has, in node-postgres, mysql2 and Postgres.js. */
+const POOL_MEMBERS = ["totalCount", "getConnection", "begin"];
 
 interface Database<Tx> {
   transaction(work: (tx: Tx) => Promise<void>, config?: { isolationLevel: Isolation }): Promise<unknown>;
-  /** The pool of node-postgres has its size here. */
+  /** The driver's pool or connection. The pool of node-postgres tells its size. */
   readonly $client?: unknown;
 }
 
@@ -10,11 +14,16 @@ interface Database<Tx> {
  * Adapts Drizzle on node-postgres or mysql2. A transaction is the argument of `db.transaction`'s callback.
  *
  * @param sql - the `sql` that `drizzle-orm` exports
+ * @throws TallyError if `db` is not on a pool
  */
 export function drizzleAdapter<Query, Tx extends { execute(query: Query): PromiseLike<unknown> }>(
   db: Database<Tx>,
   sql: (strings: TemplateStringsArray, ...values: string[]) => Query,
 ): Adapter<Tx> {
+  check(
+    POOL_MEMBERS.some((member) => member in Object(db.$client)),
+    "`drizzleAdapter` needs Drizzle on a pool. On a single connection, the client's transactions would commit yours.",
+  );
   return {
     poolSize: (db.$client as { options?: { max?: number } } | undefined)?.options?.max,
     async query(tx, { strings, values }) {

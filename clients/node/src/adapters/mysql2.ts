@@ -1,3 +1,4 @@
+import { check } from "../common/settings.js";
 import type { Adapter } from "./adapter.js";
 
 interface PoolConnection {
@@ -13,6 +14,10 @@ interface Pool<Connection> {
 
 /** Adapts a pool of `mysql2/promise`. A transaction is a connection from the pool, after `beginTransaction()`. */
 export function mysql2Adapter<Connection extends PoolConnection>(pool: Pool<Connection>): Adapter<Connection> {
+  check(
+    "getConnection" in pool && !("promise" in pool),
+    "`mysql2Adapter` needs a pool of `mysql2/promise`, not a single connection or a pool with callbacks.",
+  );
   return {
     poolSize: pool.pool?.config.connectionLimit,
     query: async (connection, { text, values }) => (await connection.query(text, values))[0],

@@ -1,3 +1,4 @@
+import { check } from "../common/settings.js";
 import type { Adapter } from "./adapter.js";
 
 interface PoolClient {
@@ -16,6 +17,7 @@ interface Pool<Client> {
 
 /** Adapts a `Pool` of `pg`. A transaction is a client from `pool.connect()`, after BEGIN. */
 export function pgAdapter<Client extends PoolClient>(pool: Pool<Client>): Adapter<Client> {
+  check("totalCount" in pool, "`pgAdapter` needs a pool, not a single connection.");
   return {
     poolSize: pool.options?.max,
     query: async (client, { text, values }) => (await client.query(text, values)).rows,

@@ -16,10 +16,24 @@ export function causesOf(error: unknown): Record<string, unknown>[] {
   return causes;
 }
 
+/** Drizzle's own message lists the statement's parameters, which may be the contents of a message. */
+function unwrappedCausesOf(error: unknown): Record<string, unknown>[] {
+  return causesOf(error).filter((each) => !("params" in each && each.cause));
+}
+
+/** Returns the error itself, or a copy for the log if Drizzle, TypeORM or mysql2 has attached a statement's values. */
+export function withoutParameters(error: unknown): unknown {
+  if (!causesOf(error).some((each) => "params" in each || "parameters" in each || "sql" in each)) return error;
+  let copy: Error | undefined;
+  for (const { name, message, stack, code } of unwrappedCausesOf(error).reverse()) {
+    copy = Object.assign(new Error(String(message), copy && { cause: copy }), { name, stack, code });
+  }
+  return copy;
+}
+
 /** Returns one line about an error. */
 export function describe(error: unknown): string {
-  // Drizzle's own message lists the statement's parameters, which may be the contents of a message.
-  const cause = causesOf(error).find((each) => !("params" in each && each.cause));
+  const [cause] = unwrappedCausesOf(error);
   const text = cause ? cause.message || cause.code || cause.name || "an object that is no Error" : error;
   return String(text).replace(/\s+/g, " ").trim();
 }

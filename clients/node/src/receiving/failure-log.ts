@@ -1,5 +1,5 @@
 import type { Received } from "../broker/protocol.js";
-import { describe, type Problems } from "../common/problems.js";
+import { describe, type Problems, withoutParameters } from "../common/problems.js";
 import { now } from "../common/time.js";
 import { Reject, RetryLater } from "../errors.js";
 import { StaleDelivery } from "./inbox.js";
@@ -24,7 +24,7 @@ export class FailureLog {
     if (isFinal && this.#countDeadLetter() <= ERRORS_MAX) {
       const note = this.#deadLetters === ERRORS_MAX ? " (further ones are warnings for up to a minute)" : "";
       const text = `${subject} becomes a dead letter of group ${this.group} after attempt ${attempt}${note}`;
-      this.problems.log("error", `${text}: ${describe(error)}`, error);
+      this.problems.log("error", `${text}: ${describe(error)}`, withoutParameters(error));
     } else if (isFinal || !(error instanceof RetryLater)) {
       this.problems.log("warn", `${subject} has failed in group ${this.group}, attempt ${attempt}: ${describe(error)}`);
     }

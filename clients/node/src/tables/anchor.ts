@@ -3,11 +3,23 @@ import { TallyError } from "../errors.js";
 import { isMarkMissing } from "./failures.js";
 import { identityKey } from "./identity.js";
 import { deleteRows, insertFences } from "./markers.js";
-import { type Fragment, randomId, type Session, sql } from "./sql.js";
+import { Fragment, randomId, type Session, sql } from "./sql.js";
 
-const NO_TRANSACTION =
-  "`publish` needs an open transaction, but got a pool, a connection outside a transaction, or a transaction that " +
-  "ended before `publish` was awaited. The message is not sent. To send without a transaction, use `send`.";
+/** On PostgreSQL, the ids of the transaction's anchors. One setting holds all, because a session never drops a name. */
+const ANCHORS = sql`current_setting('tallymq.anchors', true)`;
+/** On MySQL, the numbers in the names of the savepoints that this process is using. */
+const savepointNumbers = new Set<number>();
+
+/** A publish has no transaction, or a rollback has overtaken it. Either way, none of its work is left to commit. */
+export class NoTransaction extends TallyError {
+  constructor() {
+    super(
+      "`publish` needs an open transaction, but got a pool, a connection outside a transaction, or a transaction or " +
+        "savepoint that ended before `publish` was awaited. The message is not sent. To send without a transaction, " +
+        "use `send`.",
+    );
+  }
+}
 
 /** Returns the expression that tells an open transaction from all others: its id, or on MySQL its connection's. */
 export function transactionKey(db: Session): Fragment {
@@ -15,40 +27,45 @@ export function transactionKey(db: Session): Fragment {
 }
 
 /**
- * Ties the row of a publish to the transaction in which the publish began.
+ * Ties the rows of publishes to the transaction and the savepoint in which they began.
  *
  * The application may roll back while a publish waits for the broker, as when another branch of `Promise.all` fails.
- * A plain INSERT would then commit by itself, or in the connection's next transaction. So the INSERT has a condition
- * that holds only in the first transaction. On PostgreSQL, that is the transaction's id. MySQL shows no such id, so
- * there the condition is a temporary fence row with a random id.
+ * A plain INSERT would then commit by itself, with the outer transaction, or in the connection's next one. So the INSERT
+ * depends on something that this rollback undoes: a local setting on PostgreSQL, and a temporary fence row on MySQL.
  */
 export class Anchor {
+  #rowsLeft = 1;
+
   private constructor(
     readonly db: Session,
     readonly transactionKey: string,
     readonly identityKey: string,
-    private readonly rowId: string,
+    private readonly id: string,
   ) {}
 
-  /** Fails outside a transaction on MySQL. On PostgreSQL, the INSERT fails instead. */
+  /**
+   * Fails outside a transaction on MySQL. On PostgreSQL, the INSERT fails instead. After any other failure, the
+   * transaction cannot commit.
+   */
   static async set(db: Session): Promise<Anchor> {
-    const rowId = randomId();
-    if (!db.isPostgres) {
-      await db.run(sql`SAVEPOINT tallymq_publish`);
-      await insertFences(db, [rowId]);
-      try {
-        // This succeeds only if one transaction has run all three statements.
-        await db.run(sql`RELEASE SAVEPOINT tallymq_publish`);
-      } catch (error) {
-        if (!isMarkMissing(error)) throw error;
-        await deleteRows(db, [rowId]);
-        throw new TallyError(NO_TRANSACTION);
-      }
+    const id = randomId();
+    const keys = sql`SELECT ${transactionKey(db)} AS a, ${identityKey(db)} AS b`;
+    try {
+      if (!db.isPostgres) await insertAnchorRow(db, id);
+      const [transaction = "", identity = ""] = await db.row(
+        db.isPostgres ? sql`${keys}, ${setAnchors(sql`concat(${ANCHORS}, ${id}::text)`)} AS c` : keys,
+      );
+      return new Anchor(db, transaction, identity, id);
+    } catch (error) {
+      // MySQL undoes only the statement that has failed.
+      if (!db.isPostgres && !(error instanceof NoTransaction)) await doomWithoutAnchor(db);
+      throw error;
     }
-    const [transaction = "", identity = ""] = await db.row(
-      sql`SELECT ${transactionKey(db)} AS a, ${identityKey(db)} AS b`,
-    );
-    return new Anchor(db, transaction, identity, rowId);
+  }
+
+  /** Keeps the anchor until so many rows are inserted. */
+  holdFor(rows: number): void {
+    this.#rowsLeft = rows;
   }
 
   /** Fails if a check has fenced the id. */
@@ -71,7 +88,7 @@ export class Anchor {
     );
   }
 
-  /** Keeps the transaction from committing, if it is still open. It never throws. */
+  /** Keeps the transaction from committing, unless a rollback has undone the anchor. It never throws. */
   async doom(): Promise<void> {
     const { db } = this;
     try {
@@ -88,21 +105,60 @@ export class Anchor {
   }
 
   async #insert(into: Fragment, values: Fragment): Promise<void> {
+    const { db, id } = this;
     const insert = sql`INSERT INTO ${into} SELECT ${values} ${this.#condition()}`;
-    if (this.db.isPostgres) {
-      if (!(await this.db.exists(sql`${insert} RETURNING 1`))) throw new TallyError(NO_TRANSACTION);
+    const isLast = --this.#rowsLeft === 0;
+    if (db.isPostgres) {
+      const result = isLast ? setAnchors(sql`replace(${ANCHORS}, ${id}::text, '')`) : sql`1`;
+      if (!(await db.exists(sql`${insert} RETURNING ${result}`))) throw new NoTransaction();
     } else {
       // If the anchor is gone, so is the application's work, and the message shares its fate.
-      await this.db.run(insert);
-      await deleteRows(this.db, [this.rowId]);
+      await db.run(insert);
+      if (isLast) await deleteRows(db, [id]);
     }
   }
 
   #condition(): Fragment {
     // A locking read takes no snapshot, so the application's first read still sees what it would have seen.
     return this.db.isPostgres
-      ? sql`WHERE ${transactionKey(this.db)} = ${this.transactionKey}`
-      : sql`FROM tallymq_txn AS anchor WHERE anchor.txn_id = ${this.rowId} FOR UPDATE`;
+      ? sql`WHERE strpos(${ANCHORS}, ${this.id}::text) > 0`
+      : sql`FROM tallymq_txn AS anchor WHERE anchor.txn_id = ${this.id} FOR UPDATE`;
+  }
+}
+
+/** Keeps the connection's transaction from committing, if it has one. It works on any database, and never throws. */
+export async function doomWithoutAnchor(db: Session): Promise<void> {
+  try {
+    await db.run(sql`SAVEPOINT tallymq_failed`);
+    await db.run(sql`RELEASE SAVEPOINT tallymq_failed`);
+    // To PostgreSQL this is a syntax error, which aborts the transaction.
+    await db.run(sql`KILL CONNECTION_ID() /* a publish of TallyMQ has failed */`);
+  } catch {
+    // Outside a transaction, the savepoint fails. Inside one, KILL does.
+  }
+}
+
+function setAnchors(ids: Fragment): Fragment {
+  return sql`set_config('tallymq.anchors', ${ids}, true)`;
+}
+
+async function insertAnchorRow(db: Session, id: string): Promise<void> {
+  // An overtaken publish must not find the savepoint of a later one. Random names would flood MySQL's statement digests.
+  let number = 0;
+  while (savepointNumbers.has(number)) number++;
+  savepointNumbers.add(number);
+  const savepoint = new Fragment([`SAVEPOINT tallymq_publish_${number}`]);
+  try {
+    await db.run(savepoint);
+    await insertFences(db, [id]);
+    // This succeeds only if one transaction has run all three statements, with no rollback between them.
+    await db.run(sql`RELEASE ${savepoint}`);
+  } catch (error) {
+    if (!isMarkMissing(error)) throw error;
+    await deleteRows(db, [id]);
+    throw new NoTransaction();
+  } finally {
+    savepointNumbers.delete(number);
   }
 }
 
