@@ -37,12 +37,13 @@ public interface Tally {
 
     /**
      * Sends a message at once, and waits until the broker has stored it. It takes no part in any transaction, so a
-     * rollback does not take it back, and a listener sends it again with each attempt. On a lambda, this method calls
-     * {@link #publish(Message)}.
+     * rollback does not take it back, and a listener sends it again with each attempt.
      *
      * @throws TallyException if the broker has not confirmed the message. After an outage, it may have been stored.
+     * @throws UnsupportedOperationException on a lambda, or a wrapper that does not override this method
      */
     default void sendWithoutTransaction(Message message) {
-        publish(message);
+        throw new UnsupportedOperationException(
+                getClass().getName() + " does not implement sendWithoutTransaction, so the message is not sent.");
     }
 }

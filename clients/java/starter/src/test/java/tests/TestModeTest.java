@@ -77,6 +77,13 @@ class TestModeTest {
     }
 
     @Test
+    void aWrapperDoesNotTurnAPlainSendIntoAPublish() {
+        Tally wrapper = message -> {};
+        assertThatThrownBy(() -> wrapper.sendWithoutTransaction(Message.of("orders", "tea")))
+                .isInstanceOf(UnsupportedOperationException.class);
+    }
+
+    @Test
     void theStarterCanBeTurnedOff() {
         var runner =
                 new ApplicationContextRunner().withConfiguration(AutoConfigurations.of(TallyAutoConfiguration.class));

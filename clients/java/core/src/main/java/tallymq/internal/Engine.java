@@ -20,7 +20,6 @@ import tallymq.internal.sending.Sender;
 import tallymq.internal.tables.Database;
 import tallymq.internal.tables.RelayTable;
 import tallymq.internal.tables.Schema;
-import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
 
 /** A client without its source of transactions, which {@link tallymq.TallyClient} or the starter adds. */
@@ -36,7 +35,6 @@ public final class Engine implements AutoCloseable {
     /** Verifies the database and the broker, and starts to answer checks. */
     public static Engine start(Settings settings, DataSource pool) {
         var database = new Database(pool);
-        database.update(Sql::mark); // If a filter of the pool refuses savepoints, the start fails, not each message.
         if (settings.startup().createTables()) {
             database.update(sql -> new Schema(sql).create());
         }

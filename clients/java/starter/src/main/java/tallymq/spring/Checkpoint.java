@@ -8,6 +8,7 @@ import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
 
 /** A savepoint that also takes back entities and publishes. Spring's own savepoints do not work under Hibernate. */
@@ -37,11 +38,13 @@ final class Checkpoint {
         callbacks.forEach(callback -> callback.savepoint(savepoint));
     }
 
-    /** Returns false if only a whole rollback can undo the work. A new callback, as for an event, cannot be removed. */
-    boolean restore() throws SQLException {
-        if (status.isRollbackOnly()
-                || !TransactionSynchronizationManager.getSynchronizations().equals(callbacks)) {
-            return false;
+    /** Throws a TallyException if only a whole rollback can undo the work. Spring cannot remove a callback. */
+    void restore() throws SQLException {
+        if (status.isRollbackOnly()) {
+            throw new TallyException("The transaction is marked rollback-only, as by a failed @Transactional method.");
+        }
+        if (!TransactionSynchronizationManager.getSynchronizations().equals(callbacks)) {
+            throw new TallyException("The transaction has a new callback, as from a transactional event or MyBatis.");
         }
         callbacks.forEach(callback -> callback.savepointRollback(savepoint));
         connection.rollback(savepoint);
@@ -49,6 +52,5 @@ final class Checkpoint {
         if (Managers.isJpa(manager)) {
             Jpa.current(manager).orElseThrow().clear();
         }
-        return true;
     }
 }

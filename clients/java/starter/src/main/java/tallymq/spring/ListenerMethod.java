@@ -13,9 +13,9 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
-import tallymq.RejectException;
 import tallymq.TallyException;
 import tallymq.internal.common.Listener;
+import tallymq.internal.common.UnreadableBodyException;
 
 /** A validated method with {@link TallyListener}. */
 record ListenerMethod(
@@ -99,7 +99,7 @@ record ListenerMethod(
         try {
             return Objects.requireNonNull(json.reader().read(delivery.body(), type), "the body is null");
         } catch (IOException | RuntimeException error) {
-            throw new RejectException("The body cannot be read as " + type.getTypeName() + ".", error);
+            throw new UnreadableBodyException(type, error, json.pathOf(error));
         }
     }
 }

@@ -1,8 +1,10 @@
 package tallymq.spring;
 
+import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.sql.SQLException;
 import java.util.Arrays;
+import java.util.List;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
@@ -12,12 +14,17 @@ import org.springframework.aop.PointcutAdvisor;
 import org.springframework.aop.framework.Advised;
 import org.springframework.aop.framework.AopProxyUtils;
 import org.springframework.transaction.interceptor.TransactionInterceptor;
+import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import tallymq.TallyException;
+import tallymq.internal.common.Problems;
+import tallymq.internal.tables.SqlErrors;
 
 /**
- * The calls of a listener's method within one transaction. An aspect such as {@code @Retryable} may make several, and
- * all would commit. So each repeat begins with a rollback of the previous call, or else fails the attempt.
+ * The calls of a listener's method within one transaction. An aspect such as {@code @Retryable} may repeat a failed
+ * call, and all tries would commit. So the failed tries of a repeated call are rolled back, or else the attempt fails.
+ *
+ * <p>Other calls stay. An aspect may fan out over items or tenants, or answer an exception that follows a wanted write.
  */
 final class Tries {
     private static final ThreadLocal<Tries> CURRENT = new ThreadLocal<>();
@@ -26,12 +33,26 @@ final class Tries {
         return tries != null && tries.isTry(call.getMethod()) ? tries.attempt(call) : call.proceed();
     };
 
+    private static final Problems WARNINGS = new Problems();
+    private static final String SWALLOWED = "has failed, and an aspect has gone on without repeating the call";
+    private static final String REPEATED = "has succeeded, and an aspect has called it again with the same arguments";
+
     private final Method method;
     private final OpenTransaction transaction;
-    private @Nullable Checkpoint start;
-    private @Nullable Throwable lastFailure;
+    private @Nullable Call last;
     private @Nullable Throwable refusal;
     private boolean isInside;
+
+    /** A call that has ended. Its failure is null after a success. */
+    private record Call(
+            List<@Nullable Object> arguments,
+            Checkpoint start,
+            @Nullable Throwable failure,
+            boolean isUndone) {
+        boolean hasArguments(Object[] others) {
+            return Arrays.deepEquals(arguments.toArray(), others);
+        }
+    }
 
     private Tries(Method method, OpenTransaction transaction) {
         this.method = method;
@@ -63,6 +84,7 @@ final class Tries {
         if (tries.refusal != null) { // An aspect has swallowed it, as @Recover does.
             ReflectionUtils.rethrowException(tries.refusal);
         }
+        tries.warnOfSwallowedFailure();
     }
 
     private static boolean mayRepeat(Advisor advisor, Class<?> type, Method method) {
@@ -80,39 +102,83 @@ final class Tries {
                 && Arrays.equals(called.getParameterTypes(), method.getParameterTypes());
     }
 
-    private @Nullable Object attempt(MethodInvocation call) throws Throwable {
-        if (refusal == null) {
-            refusal = begin();
-        }
+    private @Nullable Object attempt(MethodInvocation invocation) throws Throwable {
+        Object[] arguments = invocation.getArguments().clone();
+        boolean isRetry = prepareFor(arguments);
         if (refusal != null) {
             throw refusal;
         }
+        Checkpoint start = checkpoint();
         isInside = true;
         try {
-            return call.proceed();
+            Object result = invocation.proceed();
+            last = new Call(Arrays.asList(arguments), start, null, false);
+            return result;
         } catch (Throwable error) {
-            lastFailure = error;
+            // At once, because this may be the last try, and what @Recover then writes must stay.
+            if (isRetry) {
+                undo(start, error);
+            }
+            last = new Call(Arrays.asList(arguments), start, error, isRetry);
             throw error;
         } finally {
             isInside = false;
         }
     }
 
-    /** Returns why no try can begin. That is the previous try's failure, so that it decides about the message. */
-    private @Nullable Throwable begin() {
-        try {
-            if (start == null) {
-                start = transaction.checkpoint();
-                return null;
-            }
-            if (start.restore()) {
-                return null;
-            }
-        } catch (SQLException error) {
-            return lastFailure != null ? lastFailure : error;
+    /** Returns whether the next call repeats a failed one. Only that shows that a first try must be undone. */
+    private boolean prepareFor(Object[] arguments) {
+        if (last == null || refusal != null) {
+            return false;
         }
-        return lastFailure != null
-                ? lastFailure
-                : new TallyException("An aspect has called the listener twice, and the first call cannot be undone.");
+        if (!last.hasArguments(arguments)) {
+            warnOfSwallowedFailure();
+            return false;
+        }
+        Throwable failure = last.failure();
+        if (failure == null) {
+            warn(REPEATED);
+            return false;
+        }
+        if (!last.isUndone()) {
+            undo(last.start(), failure);
+        }
+        return true;
+    }
+
+    private Checkpoint checkpoint() {
+        try {
+            return transaction.checkpoint();
+        } catch (SQLException error) {
+            TallyException explained = SqlErrors.explain(error);
+            refusal = last != null && last.failure() != null ? last.failure() : explained;
+            throw explained;
+        }
+    }
+
+    /** If that is impossible, the try's own failure decides about the message. */
+    private void undo(Checkpoint start, Throwable failure) {
+        try {
+            start.restore();
+        } catch (SQLException | TallyException obstacle) {
+            refusal = failure;
+            String event =
+                    name() + " is repeated by an aspect, but a failed try cannot be undone, so the attempt fails";
+            Problems.LOG.log(Level.WARNING, event + ": " + obstacle.getMessage());
+        }
+    }
+
+    private void warnOfSwallowedFailure() {
+        if (last != null && last.failure() != null && !last.isUndone()) {
+            warn(SWALLOWED);
+        }
+    }
+
+    private void warn(String event) {
+        WARNINGS.logRarely(Level.WARNING, name() + " " + event, "what the call has written is not rolled back.");
+    }
+
+    private String name() {
+        return "The listener " + ClassUtils.getQualifiedMethodName(method);
     }
 }

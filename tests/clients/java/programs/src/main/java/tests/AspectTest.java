@@ -8,6 +8,8 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import org.aopalliance.intercept.MethodInterceptor;
+import org.junit.jupiter.api.AutoClose;
+import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.aop.ProxyMethodInvocation;
@@ -15,6 +17,7 @@ import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import programs.Note;
 import programs.Services;
@@ -23,8 +26,11 @@ import tallymq.Message;
 import tallymq.Tally;
 import tallymq.spring.TallyListener;
 
-/** An aspect repeats a listener, as {@code @Retryable} does. The rows and messages of a failed try do not stay. */
+/** Aspects that repeat a listener, as {@code @Retryable} does, or fan out. Only the failed tries of a repeat go. */
 class AspectTest {
+    @AutoClose
+    private final Logs logs = new Logs();
+
     /** Tries twice, and then swallows the failure, as {@code @Recover} does. */
     static class Retries implements BeanPostProcessor {
         @Override
@@ -113,5 +119,63 @@ class AspectTest {
                     .hasSize(jpa ? 8 : 4)
                     .doesNotHaveDuplicates();
         }
+        assertThat(logs.has("cannot be undone", "new callback")).isTrue();
+        assertThat(logs.has("cannot be undone", "rollback-only")).isTrue();
+    }
+
+    /** Calls the listener for each word. It notes each failure in the transaction, and goes on. */
+    static class FanOut implements BeanPostProcessor {
+        @Autowired
+        ObjectProvider<JdbcTemplate> db;
+
+        @Override
+        public Object postProcessAfterInitialization(Object bean, String name) {
+            if (!(bean instanceof Noting)) {
+                return bean;
+            }
+            var factory = new ProxyFactory(bean);
+            factory.addAdvice((MethodInterceptor) call -> {
+                for (String word : call.getArguments()[0].toString().split(" ")) {
+                    if (catchThrowable(((ProxyMethodInvocation) call).invocableClone(word)::proceed) != null) {
+                        db.getObject().update("INSERT INTO word VALUES ('noted')");
+                    }
+                }
+                return null;
+            });
+            return factory.getProxy();
+        }
+    }
+
+    static class Noting extends ListenerTest.Recording {
+        @TallyListener(topic = "${topic}")
+        public void receive(String word) {
+            db.update("INSERT INTO word VALUES (?)", word);
+            if (word.equals("fail")) {
+                throw new IllegalStateException("the mail server is busy");
+            }
+        }
+    }
+
+    @Test
+    void onlyTheFailedTriesOfARepeatedCallAreRolledBack() throws Exception {
+        try (App app = new App().start(FanOut.class, Noting.class, ListenerTest.Calls.class)) {
+            app.db.execute("CREATE TABLE IF NOT EXISTS word (label VARCHAR(10))");
+            assertThat(wordsAfter(app, "a b b")).containsExactly("a", "b", "b");
+            assertThat(logs.has("has succeeded", "the same arguments")).isTrue();
+            // The first note is rolled back with the first try, because only the second shows a repeat.
+            assertThat(wordsAfter(app, "a fail fail fail")).containsExactly("a", "noted", "noted");
+            assertThat(logs.has("without repeating")).isFalse();
+            assertThat(wordsAfter(app, "fail")).containsExactly("fail", "noted");
+            assertThat(logs.has("without repeating")).isTrue();
+            assertThat(wordsAfter(app, "fail a")).containsExactly("a", "fail", "noted");
+        }
+    }
+
+    private static List<String> wordsAfter(App app, String body) throws Exception {
+        String query = "SELECT label FROM word ORDER BY label";
+        app.db.update("DELETE FROM word");
+        app.send(app.message(body));
+        App.await("the commit", () -> !app.db.queryForList(query).isEmpty());
+        return app.db.queryForList(query, String.class);
     }
 }

@@ -307,6 +307,7 @@ class FaultsTest {
 
     @Test
     void aJpaListenerTakesOneConnectionForEachMessage() throws Exception {
+        assumeTrue(App.ON_POSTGRES); // On MySQL, a worker also reads the horizons twice a second.
         try (App app = new App(pool, true).start(App.Collector.class)) {
             pool.hook = connection -> seen.add(Thread.currentThread().getName());
             app.send(app.message("A"));

@@ -3,12 +3,15 @@ package tests;
 import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
+import ch.qos.logback.classic.spi.ThrowableProxyUtil;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
@@ -18,12 +21,17 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.scheduling.annotation.Async;
+import org.springframework.transaction.TransactionExecution;
+import org.springframework.transaction.TransactionExecutionListener;
 import org.springframework.transaction.annotation.Isolation;
 import org.springframework.transaction.annotation.Propagation;
 import org.springframework.transaction.annotation.Transactional;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import programs.Services;
 import tallymq.Delivery;
+import tallymq.ListenerInterceptor;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.Tally;
@@ -59,11 +67,16 @@ class ListenerTest {
             var lines = List.of(new Line("tea", Instant.EPOCH));
             app.send(app.message(List.of()).withTag("other"));
             app.send(app.message("no JSON").withTag("wanted"));
+            app.send(app.message(List.of(Map.of("due", "secret"))).withTag("wanted"));
             app.send(app.message(lines).withTag("wanted"));
             assertThat(next(app)).isEqualTo(lines);
             Process list = App.cli("dead-letter", "list", app.name, app.name, "-o", "json");
-            assertThat(list.getInputStream()).asString(UTF_8).contains("cannot be read as");
-            App.await("the cause in the log", () -> logs.has("has rejected", "Unrecognized token"));
+            assertThat(list.getInputStream()).asString(UTF_8).contains("cannot be read as", "Unrecognized token");
+            App.await("both dead letters", () -> logs.errors().size() == 2);
+            assertThat(logs.has("has rejected", "InvalidFormatException at $[0].due")).isTrue();
+            assertThat(logs.events())
+                    .map(line -> line.getMessage() + ThrowableProxyUtil.asString(line.getThrowableProxy()))
+                    .noneMatch(text -> text.contains("secret"));
         }
     }
 
@@ -176,6 +189,53 @@ class ListenerTest {
             app.context.stop();
             app.context.start();
             expect(app, "hang1");
+        }
+    }
+
+    @Test
+    void aStuckInterceptorIsNamedInTheLogAndInterruptedByAStop() throws Exception {
+        var interrupts = new LinkedBlockingQueue<Throwable>();
+        var app = new App("tallymq.shutdown-timeout=0", "tallymq.listener.lease=1s");
+        ListenerInterceptor stuck =
+                (delivery, invocation) -> interrupts.add(catchThrowable(new CountDownLatch(1)::await));
+        app.context.registerBean(ListenerInterceptor.class, () -> stuck);
+        try (var logs = new Logs();
+                App started = app.start(App.Collector.class)) {
+            app.send(app.message("A"));
+            App.await("the warning", () -> logs.has(app.name, "is slow or stuck"));
+        }
+        assertThat(App.take(interrupts)).isInstanceOf(InterruptedException.class);
+    }
+
+    @Test
+    void whatAHookWritesAtTheBeginCommitsWithTheMessage() throws Exception {
+        try (App app = new App().start(App.Collector.class)) {
+            app.db.execute("CREATE TABLE " + app.name + " (n INT)");
+            var hook = new TransactionExecutionListener() {
+                @Override
+                public void afterBegin(TransactionExecution transaction, Throwable failure) {
+                    app.db.update("INSERT INTO " + app.name + " VALUES (1)");
+                }
+            };
+            app.context.getBean(JdbcTransactionManager.class).addListener(hook);
+            app.tally().sendWithoutTransaction(app.message("A"));
+            App.await("the row", () -> !app.db.queryForList("SELECT n FROM " + app.name).isEmpty());
+        }
+    }
+
+    /** On MySQL the verdict falls inside Hibernate's commit, which wraps it. */
+    @Test
+    void aDeliveryBehindItsQueuesWatermarkFailsAsStaleUnderJpa() throws Exception {
+        try (var logs = new Logs();
+                App app = new App(Services.pool(App.URL, 4), true).start(App.Collector.class)) {
+            String watermark = "INSERT INTO tallymq_turn VALUES ('collector', ?, ?, ?, ?, 0)";
+            for (int queue = 0; queue < 4; queue++) {
+                app.db.update(watermark, app.name, "queue " + queue, queue, Long.MAX_VALUE);
+            }
+            app.send(app.message("A"));
+            App.await("the verdict", () -> logs.has("has postponed", app.name, "a later delivery"));
+            assertThat(app.db.queryForList("SELECT 1 FROM tallymq_inbox WHERE topic = ?", app.name))
+                    .isEmpty();
         }
     }
 

@@ -25,6 +25,7 @@ final class Logs implements AutoCloseable {
 
     Logs(String name) {
         logger = (Logger) LoggerFactory.getLogger(name);
+        logger.setLevel(Level.INFO);
         appender.start();
         logger.addAppender(appender);
     }
@@ -48,5 +49,6 @@ final class Logs implements AutoCloseable {
     @Override
     public void close() {
         logger.detachAppender(appender);
+        logger.setLevel(null);
     }
 }

@@ -3,7 +3,11 @@ package tests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import com.alibaba.druid.filter.Filter;
+import com.alibaba.druid.filter.FilterAdapter;
+import com.alibaba.druid.filter.FilterChain;
 import com.alibaba.druid.pool.DruidDataSource;
+import com.alibaba.druid.proxy.jdbc.StatementProxy;
 import com.alibaba.druid.wall.WallConfig;
 import com.alibaba.druid.wall.WallFilter;
 import com.alibaba.druid.wall.spi.MySqlWallProvider;
@@ -64,7 +68,8 @@ class PoolsTest {
     void druidsFiltersNeedOneRelaxation() throws Exception {
         new App().start().close(); // Druid cannot parse the tables' definitions for PostgreSQL.
         try (DruidDataSource strict = druid(new WallFilter())) {
-            assertThatThrownBy(new App(strict, false)::start).hasStackTraceContaining("none-base-statement-allow");
+            assertThatThrownBy(() -> new App(strict, false).start(App.Collector.class))
+                    .hasStackTraceContaining("none-base-statement-allow");
         }
         var config = new WallConfig(App.ON_POSTGRES ? PGWallProvider.DEFAULT_CONFIG_DIR : MySqlWallProvider.DEFAULT_CONFIG_DIR);
         config.setNoneBaseStatementAllow(true);
@@ -83,11 +88,44 @@ class PoolsTest {
         }
     }
 
-    private static DruidDataSource druid(WallFilter wall) throws SQLException {
+    @Test
+    void onlyListenersNeedTheirSavepointToStart() throws Exception {
+        var filter = new FilterAdapter() {
+            @Override
+            public boolean statement_execute(FilterChain chain, StatementProxy statement, String sql)
+                    throws SQLException {
+                return chain.statement_execute(statement, allowed(sql));
+            }
+
+            @Override
+            public void statement_addBatch(FilterChain chain, StatementProxy statement, String sql)
+                    throws SQLException {
+                chain.statement_addBatch(statement, allowed(sql));
+            }
+
+            private static String allowed(String sql) throws SQLException {
+                if (sql.equals("SAVEPOINT tallymq_open")) {
+                    throw new SQLException("no savepoints here");
+                }
+                return sql;
+            }
+        };
+        try (App receiving = new App().start(App.Collector.class);
+                DruidDataSource pool = druid(filter);
+                App sending = new App(pool, false).start();
+                DruidDataSource another = druid(filter)) {
+            sending.send(receiving.message("A"));
+            assertThat(receiving.drain()).isEqualTo("A");
+            assertThatThrownBy(() -> new App(another, false).start(App.Collector.class))
+                    .hasStackTraceContaining("no savepoints here");
+        }
+    }
+
+    private static DruidDataSource druid(Filter filter) throws SQLException {
         var pool = new DruidDataSource();
         pool.setUrl(App.URL);
         pool.setFilters("mergeStat");
-        pool.setProxyFilters(List.of(wall));
+        pool.setProxyFilters(List.of(filter));
         return pool;
     }
 }

@@ -80,8 +80,9 @@ class SendingTest {
                     .start()) {
                 Runnable publish = () -> failures.add(catchThrowable(() -> app.send(app.message("A"))));
                 Collections.nCopies(3, publish).forEach(threads::execute);
-                assertThat(App.take(failures)).hasMessageContaining("did not answer");
-                assertThat(App.take(failures)).hasMessageContaining("did not answer");
+                // A thread that begins late finds the circuit open.
+                assertThat(App.take(failures)).message().containsAnyOf("did not answer", "The broker is down");
+                assertThat(App.take(failures)).message().containsAnyOf("did not answer", "The broker is down");
                 publish.run();
                 assertThat(failures).singleElement().matches(error -> error.getMessage().contains("The broker is down"));
             }

@@ -4,23 +4,31 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import ch.qos.logback.classic.LoggerContext;
+import ch.qos.logback.core.Appender;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.observation.transport.ReceiverContext;
 import io.micrometer.observation.transport.SenderContext;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
+import java.net.URL;
+import java.net.URLClassLoader;
 import java.time.Duration;
 import java.time.Instant;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Consumer;
+import java.util.logging.Logger;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.slf4j.LoggerFactory;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.r2dbc.connection.R2dbcTransactionManager;
@@ -31,6 +39,7 @@ import org.springframework.transaction.support.TransactionTemplate;
 import programs.Services;
 import tallymq.Delivery;
 import tallymq.TallyException;
+import tallymq.internal.common.Problems;
 
 /** The start, the settings, and what a publish carries. */
 class StarterTest {
@@ -61,6 +70,23 @@ class StarterTest {
                 .hasStackTraceContaining("A table of TallyMQ is missing")
                 .hasStackTraceContaining(table);
         new App().start(App.Collector.class).close();
+    }
+
+    @Test
+    void withoutTheStarterTheJdksHandlersGetTheLogDespiteSlf4j() throws Exception {
+        URL[] jars = Stream.of(Problems.class, LoggerFactory.class, LoggerContext.class, Appender.class)
+                .map(type -> type.getProtectionDomain().getCodeSource().getLocation())
+                .toArray(URL[]::new);
+        var lines = new ArrayList<String>();
+        Logger jdks = Logger.getLogger("tallymq");
+        jdks.setFilter(line -> lines.add(line.getMessage()));
+        try (var loader = new URLClassLoader(jars, ClassLoader.getPlatformClassLoader())) {
+            var log = (System.Logger) loader.loadClass(Problems.class.getName()).getField("LOG").get(null);
+            log.log(System.Logger.Level.WARNING, "a warning");
+        } finally {
+            jdks.setFilter(null);
+        }
+        assertThat(lines).containsExactly("a warning");
     }
 
     @Test

@@ -43,7 +43,7 @@ class TenantTest {
         @TallyListener(topic = "${topic}")
         void receive(Delivery delivery) {
             db.update("INSERT INTO invoice VALUES (?)", delivery.attempt());
-            if (delivery.attempt() == 1) {
+            if (delivery.attempt() == 1 && delivery.body()[0] == 'A') {
                 throw new IllegalStateException("not yet");
             }
         }
@@ -64,7 +64,7 @@ class TenantTest {
         assertThat(logs.has(TOO_LATE)).isFalse();
     }
 
-    private static void assertRouted(Routing pool, JdbcTemplate acme) throws Exception {
+    private void assertRouted(Routing pool, JdbcTemplate acme) throws Exception {
         var committed = new LinkedBlockingQueue<List<Integer>>();
         ListenerInterceptor interceptor = (delivery, invocation) -> {
             TENANT.set(delivery.headers().get("tenant"));
@@ -84,7 +84,23 @@ class TenantTest {
             assertThat(acme.queryForList("SELECT 1 FROM tallymq_inbox")).hasSize(1);
             assertThat(app.db.queryForList("SELECT 1 FROM tallymq_turn WHERE topic = ?", app.name))
                     .isEmpty();
+            assertOwnHorizons(app, acme);
         }
+    }
+
+    /** The default database has pruned nothing, and its message comes just before the tenant's. */
+    private void assertOwnHorizons(App app, JdbcTemplate acme) throws Exception {
+        String horizon = "INSERT INTO tallymq_pruned (consumer_group, topic, queue, before_ms, before_offset) "
+                + "VALUES (?, ?, ?, ?, 0)";
+        for (int queue = 0; queue < 4; queue++) {
+            acme.update(horizon, app.name, app.name, queue, Long.MAX_VALUE);
+        }
+        app.db.execute("CREATE TABLE IF NOT EXISTS invoice (attempt INT)");
+        app.send(app.message("B"));
+        app.send(app.message("C").withHeader("tenant", "acme"));
+        App.await("the rejection", () -> logs.has("has rejected", "inbox pruned"));
+        assertThat(app.db.queryForList("SELECT attempt FROM invoice", Integer.class)).containsExactly(1);
+        assertThat(acme.queryForList("SELECT attempt FROM invoice")).hasSize(1);
     }
 
     @Test

@@ -49,6 +49,7 @@ final class CircuitBreaker {
     /** One call, with its retries. */
     final class Publish {
         private final long successesBefore;
+        private boolean hasEnded;
 
         private Publish(long successesBefore) {
             this.successesBefore = successesBefore;
@@ -57,6 +58,9 @@ final class CircuitBreaker {
         /** Returns whether to make another attempt. In an open circuit, the first to ask becomes the probe. */
         boolean mayGoOn() {
             synchronized (CircuitBreaker.this) {
+                if (hasEnded) {
+                    return false; // A cancelled call may still ask, and nothing would end it as the probe.
+                }
                 if (openUntil.hasPassed()) {
                     return true;
                 }
@@ -87,6 +91,7 @@ final class CircuitBreaker {
 
         void end(@Nullable Throwable failure) {
             synchronized (CircuitBreaker.this) {
+                hasEnded = true;
                 if (probe == this) {
                     probe = null;
                 }

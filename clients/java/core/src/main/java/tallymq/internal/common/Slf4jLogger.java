@@ -8,8 +8,12 @@ import org.slf4j.helpers.NOPLogger;
 
 /** Logs through SLF4J. The JDK's logger ends in java.util.logging, which drops its handlers when a shutdown begins. */
 record Slf4jLogger(org.slf4j.Logger target) implements System.Logger {
-    /** Returns the JDK's logger if the application has no SLF4J, or no provider for it. */
+    /** Returns the JDK's logger if the application lacks the starter, SLF4J, or a provider for it. */
     static System.Logger orJdks(String name) {
+        // Spring Boot passes the JDK's logs to SLF4J anyway. Other programs may have their own handlers for them.
+        if (Slf4jLogger.class.getResource("/tallymq/spring/TallyListener.class") == null) {
+            return System.getLogger(name);
+        }
         try {
             org.slf4j.Logger target = LoggerFactory.getLogger(name);
             return target instanceof NOPLogger ? System.getLogger(name) : new Slf4jLogger(target);

@@ -81,13 +81,14 @@ final class Applier {
         Deadline snapshotExpiry = Deadline.after(Horizons.CACHED);
         Throwable failure;
         try {
+            inbox.readAhead();
             listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
                 return new Outcome.Failed(new RejectException(ENDED_UNSEEN));
             }
             return new Outcome.Applied();
         } catch (Throwable error) {
-            failure = error;
+            failure = attempt.refusal != null ? attempt.refusal : error;
         } finally {
             attempts.end(attempt);
         }
@@ -109,6 +110,7 @@ final class Applier {
         attempt.connection = connection;
         transaction.whenFailing(connection::beforeRollback);
         transaction.verifyBy(unused -> {
+            confirmClaim(attempt, sql, message);
             connection.verify();
             attempt.stage = Attempt.Stage.COMMITTING;
         });
@@ -123,6 +125,15 @@ final class Applier {
             throw error;
         }
         attempt.stage = Attempt.Stage.RETURNED;
+    }
+
+    private void confirmClaim(Attempt attempt, Sql sql, Received message) throws SQLException {
+        try {
+            inbox.confirm(sql, message);
+        } catch (StaleDeliveryException | RejectException refusal) {
+            attempt.refusal = refusal;
+            throw refusal;
+        }
     }
 
     private void limitTime(Attempt attempt, Transaction transaction) throws SQLException {

@@ -9,7 +9,7 @@ import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Transaction;
 
-/** How far one transaction of a handler has come. Another thread can abort the transaction. */
+/** How far one call of a handler, or of its interceptors, has come. Another thread can abort it. */
 final class Attempt {
     enum Stage {
         CLAIMING,
@@ -29,6 +29,10 @@ final class Attempt {
 
     @Nullable
     HandlerConnection connection;
+
+    /** The inbox's verdict just before COMMIT, which reaches the caller inside a framework's exceptions. */
+    @Nullable
+    RuntimeException refusal;
 
     private final Thread thread = Thread.currentThread();
     private final Received message;

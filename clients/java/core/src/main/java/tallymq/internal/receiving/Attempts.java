@@ -1,8 +1,8 @@
 package tallymq.internal.receiving;
 
 import java.lang.System.Logger.Level;
-import java.util.Set;
-import java.util.concurrent.ConcurrentHashMap;
+import java.util.Deque;
+import java.util.concurrent.ConcurrentLinkedDeque;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
@@ -18,7 +18,9 @@ final class Attempts {
     private final Listener.Options options;
     private final Problems problems;
     private final ScheduledExecutorService watchdog = Threads.daemons("watchdog", 1);
-    private final Set<Attempt> running = ConcurrentHashMap.newKeySet();
+    /** The newest first, so that a stop closes a handler's connection before it interrupts the interceptors. */
+    private final Deque<Attempt> running = new ConcurrentLinkedDeque<>();
+
     private volatile boolean stopped;
 
     Attempts(Listener.Options options, Problems problems) {
@@ -29,7 +31,8 @@ final class Attempts {
     /** Begins an attempt on this thread, which must also end it. Throws a TallyException after {@link #stop}. */
     Attempt begin(Received message) {
         var attempt = new Attempt(message, options.lease().multipliedBy(SLOW_AFTER_LEASES));
-        running.add(attempt); // Before the test, so that a concurrent stop either sees the attempt or is seen.
+        // Before the test, so that a concurrent stop either sees the attempt or is seen.
+        running.addFirst(attempt);
         if (stopped) {
             end(attempt);
             throw new TallyException("The listener has stopped.");

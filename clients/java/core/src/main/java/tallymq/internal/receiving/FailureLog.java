@@ -6,6 +6,7 @@ import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Problems;
+import tallymq.internal.common.UnreadableBodyException;
 
 /** Logs a listener's failed attempts. A dead letter is an error, which is the level that error trackers report. */
 final class FailureLog {
@@ -20,7 +21,8 @@ final class FailureLog {
         this.subject = "The group " + group;
     }
 
-    void log(Received message, Throwable error) {
+    void log(Received message, Throwable failure) {
+        Throwable error = failure instanceof UnreadableBodyException unreadable ? unreadable.redacted() : failure;
         if (error instanceof RejectException) {
             Problems.LOG.log(Level.WARNING, subject + " has rejected " + message + ": " + reasonOf(error));
         } else if (error instanceof RetryLaterException) {

@@ -32,6 +32,8 @@ final class Inbox {
     private final Database database;
     private final String group;
     private final String topic;
+    /** An interceptor may choose a database for each message, and each database has its own horizons. */
+    private final boolean mayBeRouted;
     /** Cleaning a page of key locks for each page's worth that is taken bounds their table. */
     private final AtomicLong keysLocked = new AtomicLong(Sql.IDS_MAX);
 
@@ -41,17 +43,32 @@ final class Inbox {
 
     private record Cached(Map<Long, Long> byQueue, Deadline expiry) {}
 
-    Inbox(Database database, Listener.Options options) {
+    Inbox(Database database, Listener listener) {
         this.database = database;
-        this.group = options.group();
-        this.topic = options.topic();
+        this.group = listener.options().group();
+        this.topic = listener.options().topic();
+        this.mayBeRouted = !listener.interceptors().isEmpty();
     }
 
     void requireTables() {
         database.update(sql -> {
             new Schema(sql).require("tallymq_inbox", "tallymq_turn");
             new Horizons(sql, group, topic).read();
+            sql.mark(); // If a filter of the pool refuses savepoints, the start fails, not each message.
         });
+    }
+
+    /**
+     * Precedes a handler's transaction. On MySQL a plain read in it would take the snapshot, and a handler that locks
+     * a row would still read what it held before.
+     */
+    void readAhead() {
+        // With half of their time left, only a very slow claim has to read the horizons with a lock.
+        boolean isDue = horizons.expiry().leftMs() < Horizons.CACHED.toMillis() / 2;
+        if (isDue && !mayBeRouted && !database.isPostgres()) {
+            Deadline expiry = Deadline.after(Horizons.CACHED);
+            horizons = new Cached(database.query(sql -> new Horizons(sql, group, topic).read()), expiry);
+        }
     }
 
     /**
@@ -62,7 +79,6 @@ final class Inbox {
      * @throws RejectException if the message's row may have been pruned
      */
     boolean claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
-        long highestToken = sql.isPostgres() ? 0 : readAhead(sql, message.raw());
         var rows = new InboxRows(sql, group, topic);
         if (!rows.claim(message.inboxRows(), message.timeMs())) {
             long hash = message.derivedHash();
@@ -71,41 +87,48 @@ final class Inbox {
             }
             return false;
         }
-        long token = message.raw().getFencingToken();
-        if (token != 0 && (token < highestToken || !lockKey(sql, message))) {
+        if (message.raw().getFencingToken() != 0 && !lockKey(sql, message)) {
             throw new StaleDeliveryException();
         }
+        if (!mayBeRouted) {
+            requireUnpruned(message, cachedHorizons(sql, snapshotExpiry));
+        } else if (sql.isPostgres()) {
+            requireUnpruned(message, new Horizons(sql, group, topic).read());
+        }
+        return true;
+    }
+
+    /** Completes a claim before COMMIT, with the reads that would have taken MySQL's snapshot. Throws like a claim. */
+    void confirm(Sql sql, Received message) throws SQLException {
+        if (sql.isPostgres()) {
+            return;
+        }
+        long token = message.raw().getFencingToken();
+        if (token != 0
+                && token
+                        < new KeyLocks(sql, group, topic)
+                                .watermark(message.raw().getQueue())) {
+            throw new StaleDeliveryException();
+        }
+        if (mayBeRouted) {
+            requireUnpruned(message, new Horizons(sql, group, topic).read());
+        }
+    }
+
+    private Map<Long, Long> cachedHorizons(Sql sql, Deadline snapshotExpiry) throws SQLException {
         Cached cached = horizons;
         if (cached.expiry().hasPassed()) {
             cached = new Cached(new Horizons(sql, group, topic).readLatest(), snapshotExpiry);
             horizons = cached;
         }
-        long queue = message.raw().getQueue();
-        if (message.firstTimeMs() < cached.byQueue().getOrDefault(queue, 0L)) {
-            throw new RejectException(PRUNED);
-        }
-        return true;
+        return cached.byQueue();
     }
 
-    /**
-     * Makes a claim's plain reads on MySQL, and then restarts the transaction. Otherwise they would take the snapshot,
-     * and a handler that locks a row would still read what it held before. Returns the key's highest token.
-     */
-    private long readAhead(Sql sql, ReceivedMessage message) throws SQLException {
-        // With half of their time left, only a very slow claim has to read the horizons with a lock.
-        boolean needsHorizons = horizons.expiry().leftMs() < Horizons.CACHED.toMillis() / 2;
-        boolean hasKey = message.getFencingToken() != 0;
-        if (!needsHorizons && !hasKey) {
-            return 0;
+    private static void requireUnpruned(Received message, Map<Long, Long> horizonsByQueue) {
+        long queue = message.raw().getQueue();
+        if (message.firstTimeMs() < horizonsByQueue.getOrDefault(queue, 0L)) {
+            throw new RejectException(PRUNED);
         }
-        if (needsHorizons) {
-            Deadline expiry = Deadline.after(Horizons.CACHED);
-            horizons = new Cached(new Horizons(sql, group, topic).read(), expiry);
-        }
-        long token =
-                hasKey ? new KeyLocks(sql, group, topic).highestToken(message.getKeyHash(), message.getQueue()) : 0;
-        sql.restart();
-        return token;
     }
 
     boolean has(Received message) {

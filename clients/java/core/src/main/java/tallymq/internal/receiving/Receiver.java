@@ -54,7 +54,7 @@ public final class Receiver {
 
     private void startWithInbox(Listener listener, Listener.InTransaction handling, Attempts attempts) {
         Listener.Options options = listener.options();
-        var inbox = new Inbox(database, options);
+        var inbox = new Inbox(database, listener);
         inbox.requireTables();
         Duration keep = settings.keepInbox();
         Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);

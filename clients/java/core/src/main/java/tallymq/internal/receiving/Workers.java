@@ -137,14 +137,27 @@ final class Workers {
             if (isSuspect) {
                 leases.beginAttempt(message);
             }
-            var interception = new Interception(listener.interceptors(), message, () -> applier.apply(message));
-            report(message, interception.outcome());
+            report(message, listener.interceptors().isEmpty() ? applier.apply(message) : intercept(message));
         } catch (RuntimeException | Error error) {
             report(message, new Outcome.Outage(error));
         }
         if (isSuspect) {
             // If the next suspect killed the process before this outcome is stored, both would use an attempt.
             Threads.await(() -> !leases.holds(message), Deadline.after(SUSPECT_OUTCOME_WAIT));
+        }
+    }
+
+    /** Watches the interceptors like a handler, because they too can hang, as on a lock. */
+    private Outcome intercept(Received message) {
+        Attempt attempt = attempts.begin(message);
+        try {
+            Outcome outcome =
+                    new Interception(listener.interceptors(), message, () -> applier.apply(message)).outcome();
+            return outcome instanceof Outcome.Failed failed && attempt.abortReason() == Attempt.Abort.SHUTDOWN
+                    ? new Outcome.Outage(failed.error())
+                    : outcome;
+        } finally {
+            attempts.end(attempt);
         }
     }
 

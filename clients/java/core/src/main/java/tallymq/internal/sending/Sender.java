@@ -100,7 +100,8 @@ public final class Sender {
 
     private void prepare(Transaction transaction, Sql sql, List<Message> batch) throws SQLException {
         if (open.size() >= HALVES_MAX) {
-            throw new TallyException("The open transactions have " + HALVES_MAX + " messages. Commit more often.");
+            throw new TallyException(
+                    "The open transactions have " + HALVES_MAX + " publishes. Commit more often, or use publishAll.");
         }
         checks.notePrepare();
         Half half = preparer.prepare(batch, home.idOf(sql));

@@ -40,6 +40,10 @@ public final class Database {
         }
     }
 
+    public boolean isPostgres() {
+        return isPostgres;
+    }
+
     public Sql in(Transaction transaction) {
         return new Sql(transaction.connection(), isPostgres);
     }

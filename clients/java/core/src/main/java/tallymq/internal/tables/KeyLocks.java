@@ -15,18 +15,15 @@ public record KeyLocks(Sql sql, String group, String topic) {
     private static final String OWN = "consumer_group = ? AND topic = ?";
     private static final Duration KEPT = Duration.ofDays(7);
 
-    /**
-     * Returns the key's highest token, or its queue's watermark if that is higher, without taking a lock. Only a row
-     * that is written after this call and deleted before {@link #lock} escapes both, and rows are kept for days.
-     */
-    public long highestToken(String keyHash, long queue) throws SQLException {
-        String query = "SELECT MAX(token) FROM tallymq_turn WHERE " + OWN + " AND turn IN (?, ?)";
-        return sql.row(query, group, topic, keyHash, WATERMARK + queue).number(0);
+    /** Returns a queue's watermark, or 0. It takes no lock, which would make the handlers of the queue wait. */
+    public long watermark(long queue) throws SQLException {
+        String query = "SELECT MAX(token) FROM tallymq_turn WHERE " + OWN + " AND turn = ?";
+        return sql.row(query, group, topic, WATERMARK + queue).number(0);
     }
 
     /**
      * Locks a key and records a token. Returns false if a later delivery of the key has been handled. On MySQL it leaves
-     * the watermark to an earlier call of {@link #highestToken}, because a plain read would take the snapshot.
+     * the {@link #watermark} to a call after the handler, because a plain read would take the snapshot.
      */
     public boolean lock(String keyHash, long queue, long token) throws SQLException {
         List<Sql.Row> own = raise(keyHash, queue, token);

@@ -82,12 +82,6 @@ public record Sql(Connection connection, boolean isPostgres) {
         }
     }
 
-    /** Rolls back, and begins a marked transaction that has no snapshot yet. */
-    public void restart() throws SQLException {
-        connection.rollback();
-        mark();
-    }
-
     /** Rolls back, and begins a marked transaction that cannot write. It changes no setting of the session. */
     public void restartReadOnly() throws SQLException {
         connection.rollback();

@@ -7,6 +7,7 @@ import com.google.protobuf.ByteString;
 import io.grpc.Metadata;
 import io.grpc.Status;
 import java.time.Duration;
+import java.util.concurrent.CancellationException;
 import org.junit.jupiter.api.Test;
 import tallymq.TallyException;
 import tallymq.v1.Any;
@@ -66,6 +67,15 @@ class CircuitBreakerTest {
         assertRefuses();
         probe.noteFailedAttempt("a", refusal(Status.RESOURCE_EXHAUSTED, "TOPIC_PAUSED"));
         assertClosed();
+    }
+
+    @Test
+    void aCancelledPublishDoesNotBecomeTheProbe() {
+        var cancelled = breaker.begin();
+        breaker.begin().end(NO_ANSWER);
+        cancelled.end(new CancellationException());
+        assertThat(cancelled.mayGoOn()).isFalse();
+        assertThat(breaker.begin().mayGoOn()).isTrue();
     }
 
     @Test
