@@ -1,11 +1,17 @@
 """Adapts a placement of replicas to other nodes, more shards or another replication factor, with few moves.
 
 In order of priority: a shard's replicas are spread as evenly as possible over the zones, the nodes hold equally many
-replicas, and replicas stay where they are. Every node computes this for itself, so the result must be deterministic.
+replicas, and replicas stay where they are. Every node computes this for itself, so the result must be deterministic,
+and the same in every release.
+
+New shards are the exception: one node places them, and stores the result. They go to *teams*, which are nodes that
+share shards already. A node then exchanges entries with few peers, so that more of them share a write and a group
+commit. It is also less likely that two lost nodes have a shard in common.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from functools import partial
 from itertools import permutations
@@ -37,6 +43,8 @@ class _Table:
         self._has_zones = len({*self._zones.values()}) > 1
         self.voters = [self._zones.keys() & each for each in before]
         self._held = {name: {at for at, each in enumerate(before) if name in each} for name in sorted(self._zones)}
+        self._shared = Counter(pair for each in self.voters for pair in permutations(each, 2))
+        """The number of shards that two nodes have in common."""
 
     def resize(self, shard: int, count: int) -> None:
         """Add or drop replicas until a shard has `count`."""
@@ -96,7 +104,13 @@ class _Table:
         return max(self.voters[shard], key=partial(self._crowding, shard))
 
     def _best_outsider(self, shard: int) -> str:
-        return min(self._zones.keys() - self.voters[shard], key=partial(self._crowding, shard))
+        rank = self._crowding if self._before[shard] else self._distance_from_team
+        return min(self._zones.keys() - self.voters[shard], key=partial(rank, shard))
+
+    def _distance_from_team(self, shard: int, node: str) -> tuple[int, int, int, str]:
+        shared = sum([self._shared[node, voter] for voter in self.voters[shard]])
+        # The name, unlike `_scatter`, breaks a tie in the same way for each shard, so the same teams form again.
+        return self._in_zone(shard, node), len(self._held[node]), -shared, node
 
     def _crowding(self, shard: int, node: str) -> tuple[int, int, int]:
         return self._in_zone(shard, node), len(self._held[node]), _scatter(shard, node)
@@ -106,12 +120,19 @@ class _Table:
         return [self._zones[voter] for voter in self.voters[shard]].count(self._zones[node])
 
     def _add(self, shard: int, node: str) -> None:
+        self._count_shared(shard, node, 1)
         self.voters[shard].add(node)
         self._held[node].add(shard)
 
     def _drop(self, shard: int, node: str) -> None:
         self.voters[shard].remove(node)
         self._held[node].remove(shard)
+        self._count_shared(shard, node, -1)
+
+    def _count_shared(self, shard: int, node: str, change: int) -> None:
+        for voter in self.voters[shard]:
+            self._shared[node, voter] += change
+            self._shared[voter, node] += change
 
 
 def _scatter(shard: int, node: str) -> int:
