@@ -2096,7 +2096,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2128,6 +2128,7 @@ class NodeReport(_message.Message):
     HANDLER_CONFLICTS_FIELD_NUMBER: _ClassVar[int]
     UNPROTECTED_GROUPS_FIELD_NUMBER: _ClassVar[int]
     SETUP_FIELD_NUMBER: _ClassVar[int]
+    LOAD_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -2159,7 +2160,28 @@ class NodeReport(_message.Message):
     handler_conflicts: _containers.RepeatedCompositeFieldContainer[_messaging_pb2.HandlerConflict]
     unprotected_groups: _containers.RepeatedCompositeFieldContainer[UnprotectedGroup]
     setup: NodeSetup
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ...) -> None: ...
+    load: NodeLoad
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ...) -> None: ...
+
+class NodeLoad(_message.Message):
+    __slots__ = ("busy_percent", "busy_topics")
+    BUSY_PERCENT_FIELD_NUMBER: _ClassVar[int]
+    BUSY_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    busy_percent: int
+    busy_topics: _containers.RepeatedCompositeFieldContainer[BusyTopic]
+    def __init__(self, busy_percent: _Optional[int] = ..., busy_topics: _Optional[_Iterable[_Union[BusyTopic, _Mapping]]] = ...) -> None: ...
+
+class BusyTopic(_message.Message):
+    __slots__ = ("topic", "ordered_by_key", "queue_shards", "queue_count_max")
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    ORDERED_BY_KEY_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_SHARDS_FIELD_NUMBER: _ClassVar[int]
+    QUEUE_COUNT_MAX_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    ordered_by_key: bool
+    queue_shards: _containers.RepeatedScalarFieldContainer[int]
+    queue_count_max: int
+    def __init__(self, topic: _Optional[str] = ..., ordered_by_key: bool = ..., queue_shards: _Optional[_Iterable[int]] = ..., queue_count_max: _Optional[int] = ...) -> None: ...
 
 class NodeSetup(_message.Message):
     __slots__ = ("public_listeners", "certificate_names", "http_hosts", "authority_end_time_ms", "former_addresses", "settings")

@@ -16,6 +16,9 @@ const (
 	// checksMax is the most unanswered checks that a node may send, and checksAtOnce how many of them run.
 	checksMax    = 32
 	checksAtOnce = 4
+	// sessionsMax is how many nodes get a session. The nodes pass checks on to each other, so any one would do, and
+	// three outlast the loss of two.
+	sessionsMax = 3
 	// checkTimeout is shorter than the 30 s after which the cluster repeats a check.
 	checkTimeout = 20 * time.Second
 	// confirmAfter delays the explicit commit after an answer, so that the cluster records the check as the decider.
@@ -45,13 +48,13 @@ type HalfMessage struct {
 	Checks int
 }
 
-// answerChecks keeps a session to each node from now until the client is closed.
+// answerChecks keeps sessions open from now until the client is closed.
 func (c *Client) answerChecks() {
 	c.startSessions.Do(func() {
 		slots := make(chan struct{}, checksAtOnce)
 		serve := func(ctx context.Context, at target) error { return c.serveSession(ctx, at, slots) }
 		c.background(func() {
-			c.cluster.onEachNode(c.alive, serve, func(err *Error) {
+			c.cluster.onEachNode(c.alive, c.cluster.limitTo(sessionsMax, serve), func(err *Error) {
 				// A service that only consumes may lack the grant, and then needs no session.
 				if !err.retryable && (err.Name != "PERMISSION_DENIED" || c.producer.frames.Load() > 0) {
 					c.logRarely(slog.LevelError, "", "tallymq: checks cannot be received", "error", err)

@@ -23,6 +23,10 @@ const (
 	// is long, because a repeated question would start again at the end of a busy node's queue.
 	askTimeout = 15 * time.Second
 	hedgeAfter = 300 * time.Millisecond
+	// When askedAtOnce nodes are silent, a storm of clients is the likely cause, and asking more would feed it. The next
+	// node is then asked only after slowHedgeAfter.
+	askedAtOnce    = 3
+	slowHedgeAfter = 2 * time.Second
 	// attemptTimeout limits one attempt of a unary call.
 	attemptTimeout = 5 * time.Second
 	retryPauseMax  = 500 * time.Millisecond
@@ -40,6 +44,8 @@ type target struct {
 type view struct {
 	// leaders has the target of each shard whose leader is known and reachable.
 	leaders map[uint32]target
+	// led is the inverse of leaders.
+	led map[target][]uint32
 	// nodes are the targets that sessions and subscriptions need a stream to.
 	nodes []target
 	// changed is closed when another view replaces this one.
@@ -54,7 +60,7 @@ func (v *view) hasMoved(shard uint32, from target) bool {
 
 // leads reports whether a target serves any shard.
 func (v *view) leads(at target) bool {
-	return slices.Contains(slices.Collect(maps.Values(v.leaders)), at)
+	return len(v.led[at]) > 0
 }
 
 // cluster follows the leaders of the shards, and knows the queues of the topics in use.
@@ -134,7 +140,11 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 		if asked < len(addresses) {
 			address := addresses[asked]
 			asked++
-			hedge = time.After(hedgeAfter + c.spread()/4)
+			wait := hedgeAfter
+			if asked-failed >= askedAtOnce {
+				wait = slowHedgeAfter
+			}
+			hedge = time.After(wait + c.spread()/4)
 			go func() {
 				reply := &pb.RouteReply{}
 				began := time.Now()
@@ -225,7 +235,7 @@ func (c *cluster) mustForward() bool {
 
 // publishView replaces the view if it has changed. The caller holds c.mu.
 func (c *cluster) publishView() {
-	next := &view{leaders: map[uint32]target{}, changed: make(chan struct{})}
+	next := &view{leaders: map[uint32]target{}, led: map[target][]uint32{}, changed: make(chan struct{})}
 	forwards, entry := c.mustForward(), target{c.entry, true}
 	for number, shard := range c.shards {
 		if n := c.nodes[shard.Leader]; forwards && n != nil {
@@ -233,6 +243,9 @@ func (c *cluster) publishView() {
 		} else if n != nil && n.reach == direct {
 			next.leaders[number] = target{address: n.address}
 		}
+	}
+	for number, at := range next.leaders {
+		next.led[at] = append(next.led[at], number)
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
 		if n := c.nodes[name]; n.reach == direct {
@@ -401,57 +414,4 @@ func (c *cluster) callAny(ctx context.Context, method string, request, reply any
 		attempts++
 		return c.invoke(ctx, target{addresses[(attempts-1)%len(addresses)], true}, method, request, reply)
 	})
-}
-
-// onEachNode keeps serve running for each node until ctx ends, and then waits for it. The context of serve also ends
-// when its node is no longer used. If serve fails, report gets the error and serve runs again after a pause.
-func (c *cluster) onEachNode(ctx context.Context, serve func(context.Context, target) error, report func(*Error)) {
-	var group sync.WaitGroup
-	defer group.Wait()
-	running := map[target]context.CancelFunc{}
-	for {
-		current := c.view.Load()
-		for at, cancel := range running {
-			if !slices.Contains(current.nodes, at) {
-				cancel()
-				delete(running, at)
-			}
-		}
-		for _, at := range current.nodes {
-			if running[at] == nil {
-				nodeCtx, cancel := context.WithCancel(ctx)
-				running[at] = cancel
-				group.Go(func() { c.keepServing(nodeCtx, at, serve, report) })
-			}
-		}
-		select {
-		case <-current.changed:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
-
-func (c *cluster) keepServing(ctx context.Context, at target, serve func(context.Context, target) error, report func(*Error)) {
-	const pauseMax = 5 * time.Second
-	for retries := 0; ; retries++ {
-		began := time.Now()
-		if err := serve(ctx, at); err != nil && ctx.Err() == nil {
-			c.streamFailed(at)
-			report(statusError(err))
-		}
-		if time.Since(began) > pauseMax {
-			retries = 0
-		}
-		// The stream is not needed until its node leads a shard. Until then, the clients spread their attempts.
-		hasStoodBy := false
-		c.await(ctx, backoff(retries, pauseMax), func(v *view) bool {
-			hasStoodBy = hasStoodBy || !v.leads(at)
-			return hasStoodBy && v.leads(at)
-		})
-		c.await(ctx, rand.N(2*c.spread()+1), func(v *view) bool { return v.leads(at) })
-		if ctx.Err() != nil {
-			return
-		}
-	}
 }

@@ -14,7 +14,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cespare/xxhash/v2"
 	"golang.org/x/sync/semaphore"
 
 	pb "tallymq.example/tallymq/tallymqv1"
@@ -168,13 +167,10 @@ func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
 		it.queue = queueOfKey(it.key, it.queueCount)
 	default:
 		// Runs of messages go to one queue, because a frame with few batches is cheaper.
-		it.queue = (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
+		queue := (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
+		it.queue = p.cluster.view.Load().favouredQueue(queue, route.QueueShards, p.cluster.nowMs())
 	}
 	return route.QueueShards[it.queue], nil
-}
-
-func queueOfKey(key string, queueCount uint32) uint32 {
-	return uint32(xxhash.Sum64String(key) % uint64(queueCount))
 }
 
 func (it *item) cost() int64 { return int64(len(it.record) + itemOverhead) }

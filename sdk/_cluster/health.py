@@ -16,6 +16,7 @@ from tallymq._cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.space import contents, is_full, space_advice
 from tallymq._cluster.survey import Answer, Survey
+from tallymq._cluster.uneven_load import uneven_load_notices
 from tallymq.proto import admin_pb2 as admin
 
 PROBLEM, NOTICE = "problem", "notice"
@@ -124,6 +125,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_unprotected_groups(cluster_view))
     health.findings.extend(_handler_conflicts(cluster_view))
     health.findings.extend(_load(cluster_view))
+    health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in uneven_load_notices(cluster_view))
     health.findings.extend(_clocks(cluster_view))
     health.findings.extend(_shard_times(cluster_view))
     health.findings.extend(_certificates(cluster_view, now_ms))

@@ -137,10 +137,13 @@ class Tenure:
         that these frames can reach.
         """
         parts: dict[tuple[str, int], list[tuple[Row, int]]] = {}
-        spread = random.getrandbits(16)
+        keyless = {
+            topic: self._engine.routes.favoured_queue(random.randrange(len(routes[topic])), routes[topic])  # noqa: S311
+            for topic in {row.outgoing.topic for row in rows}
+        }
         for row in rows:
             shards, key = routes[row.outgoing.topic], row.outgoing.key
-            queue = queue_of_key(key, len(shards)) if key else spread % len(shards)
+            queue = queue_of_key(key, len(shards)) if key else keyless[row.outgoing.topic]
             parts.setdefault((row.outgoing.topic, shards[queue]), []).append((row, queue))
         sends = [self._send(shard, part, len(routes[topic]), deadline) for (topic, shard), part in parts.items()]
         failures = [await sends[0]] if len(sends) == 1 else await asyncio.gather(*sends)

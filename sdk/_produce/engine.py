@@ -30,6 +30,7 @@ from tallymq._produce.batcher import (
 )
 from tallymq._produce.claims import Claim, Claimed, Claims
 from tallymq._produce.dispatch import RESIZED, Dispatcher, close_error
+from tallymq._produce.keyless import KeylessQueues
 from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
 from tallymq._transport.access import ClusterAccess
@@ -72,7 +73,7 @@ class Engine:
         self._accumulators: dict[tuple[int, Kind], BatchAccumulator] = {}
         self._lingers: dict[int, DecisionLinger] = {}
         self._dispatcher = Dispatcher(cluster.leaders, self._reroute)
-        self._sticky: dict[str, int] = {}
+        self._keyless = KeylessQueues(self.routes)
         self._held_bytes = 0
         self._held_items = 0
         self._waiting: deque[asyncio.Future[None]] = deque()
@@ -294,11 +295,7 @@ class Engine:
         elif outgoing.key:
             item.queue = queue_of_key(outgoing.key, len(shards))
         else:
-            if outgoing.topic not in self._sticky:
-                if len(self._sticky) > 2 * len(self.routes.topics):
-                    self._sticky = {name: queue for name, queue in self._sticky.items() if name in self.routes.topics}
-                self._sticky[outgoing.topic] = secrets.randbelow(len(shards))
-            item.queue = self._sticky[outgoing.topic] % len(shards)
+            item.queue = self._keyless.choose(outgoing.topic, shards)
         return shards[item.queue]
 
     async def make_item(self, outgoing: Outgoing, deadline: float) -> tuple[int, Item]:
@@ -381,9 +378,7 @@ class Engine:
                 deadline_ms = frame.cross_shard.deadline_ms
             encode_messages(frame, self.settings.group, deadline_ms, self.settings.check_after_ms)
             for topic in {batch[0].outgoing.topic for batch in frame.batches}:
-                # Rotate the sticky queue for messages without a key.
-                if topic in self._sticky:
-                    self._sticky[topic] = (self._sticky[topic] + 1) % max(1, frame.items[0].queue_count)
+                self._keyless.frame_sent(topic)
         self._dispatcher.send(frame)
 
     def deadline_ms(self, deadline: float) -> int:

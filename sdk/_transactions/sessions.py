@@ -1,4 +1,4 @@
-"""Keeps a session stream open to every node. Checks arrive on it, so the client needs no listening port."""
+"""Keeps session streams open to the nodes. Checks arrive on them, so the client needs no listening port."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from tallymq.proto import messaging_pb2
 
 Stream = OpenStream[messaging_pb2.SessionReply]
 
+SESSIONS_MAX = 3
+"""The nodes pass checks on to each other, so any one session would do. Three outlast the loss of two nodes."""
 ANSWERS_AT_ONCE = 4
 CHECKS_MAX = 32
 """The most unanswered checks that one node may send. This is the backpressure on the broker's backlog."""
@@ -38,7 +40,9 @@ class Sessions:
         self._function_slots = asyncio.Semaphore(ANSWERS_AT_ONCE)
         self._opened: set[str] = set()
         self._changed = asyncio.Event()
-        self._per_node = PerNode(engine.cluster.leaders, self._serve, "Session", on_rejected=self._rejected)
+        self._per_node = PerNode(
+            engine.cluster.leaders, self._serve, "Session", on_rejected=self._rejected, served_max=SESSIONS_MAX
+        )
         self._rejection: TallyError | None = None
         engine.on_new_instance = self._per_node.restart
 

@@ -154,10 +154,12 @@ async def race(
     attempt: Callable[[str], Coroutine[Any, Any, Connected]],
     head_start_s: float,
     discard: Callable[[Connected], object] = lambda _: None,
+    late_head_start_s: float = 0.0,
 ) -> Connected:
     """Run `attempt` for each address, staggered, and return the first success. Later successes go to `discard`.
 
-    Raises the error of the last attempt to fail.
+    While three or more attempts run, the head start is at least `late_head_start_s`. Raises the error of the last
+    attempt to fail.
     """
     untried = deque(addresses)
     running: set[asyncio.Task[Connected]] = set()
@@ -165,7 +167,8 @@ async def race(
         while True:
             if untried:
                 running.add(asyncio.create_task(attempt(untried.popleft())))
-            timeout_s = head_start_s if untried else None
+            wait_s = head_start_s if len(running) < 3 else max(head_start_s, late_head_start_s)
+            timeout_s = wait_s if untried else None
             done, _ = await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 running.remove(task)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Awaitable, Callable
+import sys
+from collections.abc import Awaitable, Callable, Collection
 
 from tallymq._base.backoff import at_least_s, backoff_s
 from tallymq._base.tasks import stop_tasks
@@ -30,6 +31,9 @@ class PerNode:
 
     When an address is no longer used, `drain(address)` is awaited before its task is cancelled. `on_rejected` gets
     each rejection of the client's credential.
+
+    At most `served_max` nodes are served at a time. When a stream ends, the node that has waited longest takes its
+    place.
     """
 
     def __init__(
@@ -39,7 +43,11 @@ class PerNode:
         what: str,
         drain: Callable[[str], Awaitable[None]] | None = None,
         on_rejected: Callable[[TallyError], None] | None = None,
+        served_max: int = sys.maxsize,
     ) -> None:
+        self._served_max = served_max
+        self._places = asyncio.Semaphore(served_max)
+        self._paused_until = 0.0
         self._drain = drain
         self._on_rejected = on_rejected
         self._rejected_warn_time = 0.0
@@ -76,13 +84,32 @@ class PerNode:
         with self._leaders.listening():
             while True:
                 wanted = self._routes.node_addresses()
-                for address in wanted - self._tasks.keys():
+                for address in self._in_order(wanted - self._tasks.keys()):
                     self._tasks[address] = asyncio.create_task(self._keep_connected(address))
                 for address in self._tasks.keys() - wanted:
                     if self._drain is not None:
                         await self._drain(address)
                     self._tasks.pop(address).cancel()
                 await self._leaders.until(lambda: self._routes.node_addresses() != self._tasks.keys())
+
+    def _in_order(self, addresses: Collection[str]) -> list[str]:
+        """Put the connected node first, and shuffle the others, which spreads the clients over them."""
+        shuffled = random.sample([*addresses], len(addresses))
+        return sorted(shuffled, key=lambda address: address != self._routes.watch.address)
+
+    def _pass_place_on(self) -> None:
+        """Free the place of a stream that has ended.
+
+        All clients of a node lose their streams at once, so a spare node takes the place after a random pause. Only one
+        place pauses at a time: a client that has lost all its streams must not stay without one.
+        """
+        loop = asyncio.get_running_loop()
+        if len(self._tasks) <= self._served_max or loop.time() < self._paused_until:
+            self._places.release()
+            return
+        pause_s = random.uniform(0, self._routes.watch.spread_s / 2)  # noqa: S311 - spreads load
+        self._paused_until = loop.time() + pause_s
+        loop.call_at(self._paused_until, self._places.release)
 
     async def _keep_connected(self, address: str) -> None:
         loop = asyncio.get_running_loop()
@@ -94,6 +121,7 @@ class PerNode:
             retry = 0
 
         while True:
+            await self._places.acquire()
             began, next_warning, warn_time = loop.time(), warn_time, None
             pause_s, is_down = backoff_s(retry, PAUSE_S_MIN, PAUSE_S_MAX), False
             try:
@@ -113,6 +141,8 @@ class PerNode:
             except Exception:
                 log.exception("%s at %s failed", self._what, address)
                 problem = "failed"
+            finally:
+                self._pass_place_on()
             if self._tasks.get(address) is not asyncio.current_task():
                 # It was cancelled, and grpclib raised the stream's failure instead.
                 return

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 
@@ -19,6 +19,7 @@ from tallymq._transport.routing.tables import Leaderless, LeaderTable, TopicTabl
 from tallymq._transport.watch import RouteWatch
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
+from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES, favoured_queue
 from tallymq.proto.refusals import Error
 
 PAUSE_S_MIN = 0.05
@@ -176,6 +177,12 @@ class Routes:
     def ordered_by_key(self) -> frozenset[str]:
         """The key-ordered topics, whose messages must have a key."""
         return self._topics.ordered_by_key
+
+    def favoured_queue(self, queue: int, shards: Sequence[int]) -> int:
+        """Return the queue to use in place of this one, for messages without a key."""
+        if self.is_forwarding or len(self.addresses) <= FAVOUR_ABOVE_NODES:
+            return queue
+        return favoured_queue(queue, shards, self.leaders.get, self.clock.deadline_ms(0))
 
     def forget_topic(self, topic: str) -> None:
         """Drop a stale route. It is fetched again on next use."""

@@ -14,6 +14,7 @@ from tallymq.service.controllers.dead_letters import Expiry, ShardDeadLetters, e
 from tallymq.service.controllers.group_expiry import GroupExpiry
 from tallymq.service.controllers.monitor import Monitor, disk_full_ms
 from tallymq.service.controllers.node_drain import NodeDrain
+from tallymq.service.controllers.node_load import node_load
 from tallymq.service.controllers.placement import PlacementController
 from tallymq.service.controllers.reconcile import Reconciler
 from tallymq.service.controllers.registry import Registry
@@ -125,6 +126,7 @@ class Monitors:
         self, cluster: Cluster, settings: ServerSettings, core: Core, data: DataPath, shards: ShardControllers
     ) -> None:
         self._free_bytes_min = settings.free_bytes_min
+        self._find_topic = cluster.find_topic
         self._handlers = data.consumers.handlers
         self.group_lags = lags = GroupLags(cluster)
         self.monitor = Monitor(cluster, data.traffic, lags, shards.dead_letter_counts)
@@ -149,4 +151,5 @@ class Monitors:
             keys,
             conflicts,
             self.group_lags.unprotected,
+            node_load(self.monitor.samples, self.monitor.flows, self._find_topic),
         )

@@ -76,7 +76,7 @@ PLACES = {
     "position", "queue number", "random number", "sequence", "shard number", "term", "token", "topic number",
 }  # fmt: skip
 UNITS = COUNTS | PLACES | {"ms", "Unix ms", "bytes", "offset", "messages/s", "bytes/s", "connections", "overload stage"}
-UNITS |= {"microseconds", "messages/min", "cores", "samples"}
+UNITS |= {"microseconds", "messages/min", "cores", "samples", "percent"}
 AUDIT_FILTERS = ("user", "action", "resource", "tenant")
 TEXTS = {"name", "text", "host:port"}
 BINARY = {"anything", "bits", "id", "place"}

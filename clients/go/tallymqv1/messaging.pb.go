@@ -2742,7 +2742,7 @@ func (*SessionRequest_Hello) isSessionRequest_Request() {}
 
 func (*SessionRequest_Answer) isSessionRequest_Request() {}
 
-// Opens a session, on which this process answers checks for its producer group. Open one to every node.
+// Opens a session, on which this process answers checks for its producer group. Open one to three nodes.
 type SessionHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the producer group, required. [name, 1 to 255 bytes]

@@ -19,6 +19,8 @@ ASK_TIMEOUT_S = 2.0
 REPEAT_FACTOR = 4
 HEAD_START_S = 0.25
 """How long a node has to answer a route request before the next one is asked too."""
+LATE_HEAD_START_S = 2.0
+"""The same once three nodes are silent. A storm of clients is then the likely cause, and asking more would feed it."""
 
 Answer = tuple[str, messaging_pb2.RouteReply | TallyError]
 """A server's address with its reply, or with an error that any other server would give too."""
@@ -98,7 +100,9 @@ class RouteRequests:
                 raise
 
         try:
-            return await race(candidates, ask, HEAD_START_S + self._watch.spread_s / 4)
+            return await race(
+                candidates, ask, HEAD_START_S + self._watch.spread_s / 4, late_head_start_s=LATE_HEAD_START_S
+            )
         except TallyError:
             if self._path.forwarder != forwarder:
                 return None

@@ -7,7 +7,7 @@ frame has its own message id and is its own transaction. Concurrent decisions fo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple, TypeVar
 
@@ -16,6 +16,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.broker_logic.requests import request_of, with_window
 from tallymq.proto.broker_logic.validation import check_text
+from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES, favoured_queue
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint, spread_of
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
@@ -27,6 +28,7 @@ from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, S
 from tallymq.service.core.simple.placement import Part, place, place_repeatably
 from tallymq.service.core.simple.records import encode_many_records, encode_records, message_id
 from tallymq.service.core.simple.tokens import Tokens
+from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.outcomes import HalfBatchStored, StoredBatch
 from tallymq.txn.model.types import Coordinator, Identity, Participant, Request
 
@@ -251,7 +253,8 @@ class Producer:
                 if request and queue is None:
                     parts = place_repeatably(messages, records, topics, spread)
                 else:
-                    parts = place(messages, records, topics, spread, queue)
+                    chosen = self._favoured_queue(messages, topics) if queue is None else queue
+                    parts = place(messages, records, topics, spread, chosen)
                 return await store(parts, windowed, attempt)
             except Refused as error:
                 attempt += 1
@@ -260,6 +263,15 @@ class Producer:
                     raise without_frames(error) from None
             for name in names:
                 self._forwarding.directory.forget(name)
+
+    def _favoured_queue(self, messages: Sequence[Message], topics: Mapping[str, TopicInfo]) -> int | None:
+        """Return the queue for a call with one topic and no keys, if the cluster is large enough to favour one."""
+        directory, shards = self._forwarding.directory, topics[messages[0].topic].queue_shards
+        if len(directory.connected_nodes()) <= FAVOUR_ABOVE_NODES:
+            return None
+        if len(topics) > 1 or any(message.key for message in messages):
+            return None
+        return favoured_queue(self._random.randrange(len(shards)), shards, directory.leader, directory.clock_ms())
 
     async def _publish(self, principal: Principal, parts: list[Part], request: Request | None) -> Sent:
         frames = [

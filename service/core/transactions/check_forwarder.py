@@ -30,6 +30,12 @@ Every node may send that many, so more checks can be queued at the session.
 """
 ANNOUNCED_MAX = 500
 """The most sessions that one message announces."""
+ANNOUNCE_PAUSE_S = 0.25
+"""After an announcement, further ones wait this long and go together.
+
+Each announcement makes every leader of the cluster look for checks, so a storm of clients would otherwise cost the
+product of the clients and the shards. The pause is far below the second that a first check waits at least.
+"""
 LATE_MAX = 10_000
 """How many timed-out checks this node remembers, so that late answers can be matched to them."""
 REPLIES_MAX = 4_096
@@ -116,9 +122,12 @@ class CheckForwarder:
         self._questions: dict[int, _Question] = {}
         self._late: dict[int, _Question] = {}
         self._random = random
+        self._pause: asyncio.TimerHandle | None = None
 
     def close(self) -> None:
         """Cancel all timers."""
+        if self._pause is not None:
+            self._pause.cancel()
         for peer in self._peers.values():
             if peer.retry is not None:
                 peer.retry.cancel()
@@ -151,8 +160,23 @@ class CheckForwarder:
 
     def changed(self, session: Session) -> None:
         """Announce that a local session was opened or closed."""
-        for node, peer in self._peers.items():
+        for peer in self._peers.values():
             peer.changed.add(session.number)
+        # A poll may be over before the pause is.
+        if session.is_poll:
+            self._flush_all()
+        elif self._pause is None:
+            self._announce()
+
+    def _announce(self) -> None:
+        """Send the waiting announcements, if there are any, and pause."""
+        self._pause = None
+        if any(peer.changed for peer in self._peers.values()):
+            self._flush_all()
+            self._pause = asyncio.get_running_loop().call_later(ANNOUNCE_PAUSE_S, self._announce)
+
+    def _flush_all(self) -> None:
+        for node in self._peers:
             self._flush(node)
 
     def _flush(self, node: str) -> None:

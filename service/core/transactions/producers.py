@@ -1,6 +1,6 @@
 """The directory of check sessions on all nodes, by producer group and principal.
 
-A producer has a session on every node that it reaches. Checks use one session per instance, preferably a session on
+A producer has sessions on several nodes, for failover. Checks use one session per instance, preferably a session on
 this node. Sessions with capacity are kept in a ring, so that picking the next session needs no search.
 """
 

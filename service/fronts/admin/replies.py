@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any
 
 from tallymq.proto import admin_pb2 as pb
@@ -103,6 +104,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         stalled_replicas=[pb.StalledReplica(**vars(each)) for each in report.warnings.stalled_replicas],
         blocked_keys=[pb.BlockedKey(**vars(each)) for each in report.warnings.blocked_keys],
         handler_conflicts=map(conflict_message, report.warnings.handler_conflicts),
+        load=None if report.warnings.load is None else pb.NodeLoad(**asdict(report.warnings.load)),
     )
 
 

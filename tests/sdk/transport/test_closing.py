@@ -25,7 +25,7 @@ async def test_a_stream_that_fails_while_it_is_closed_is_not_opened_again():
             streams.put_nowait(stream)
             await asyncio.Event().wait()
 
-    routes = SimpleNamespace(node_addresses=lambda: {"node:1"})
+    routes = SimpleNamespace(node_addresses=lambda: {"node:1"}, watch=SimpleNamespace(address=""))
     per_node = PerNode(Leaders(routes, None, polls=False), serve, "Session")
     per_node.start()
     async with asyncio.timeout(DEADLINE_S):

@@ -371,4 +371,4 @@ async def test_a_client_forgets_deleted_topics(monkeypatch: pytest.MonkeyPatch, 
             if name.startswith("goes"):
                 assert await (tally if by_itself else other).admin.delete_topic(name)
         engine = (await tally._opened()).engine
-        assert max(len(engine.routes.topics), len(engine.routes.first_counts), len(engine._sticky)) < 20
+        assert max(len(engine.routes.topics), len(engine.routes.first_counts), len(engine._keyless.turns)) < 20

@@ -2,6 +2,7 @@
 
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
+from tallymq.service.controllers import node_load
 from tallymq.service.controllers.monitor import disk_full_ms
 from tallymq.service.core.admin.cluster.monitoring import SAMPLES_MAX, Sample
 from tests.service.core.transactions.test_checks import id_of, prepare
@@ -64,3 +65,26 @@ def test_the_disk_is_full_when_the_trend_reaches_the_limit():
     assert disk_full_ms(minutes(*range(120, 110, -1)), 40) is None, "too short"
     assert disk_full_ms(minutes(*[100] * 30), 40) is None
     assert disk_full_ms([], 40) is None
+
+
+async def test_a_node_reports_its_busiest_topics_once_it_has_been_saturated_for_most_of_a_minute(instant, monkeypatch):
+    samples = instant.node.parts.monitors.monitor.samples
+    for topic, count in (("transfers", 30), ("audit", 1)):
+        await instant.admin.CreateTopic(admin.CreateTopicRequest(name=topic, queue_count=1))
+        await instant.messaging.Publish(messaging.PublishRequest(batches=[batch(topic, bodies(*"x" * count), 0, 1)]))
+    instant.node.parts.monitors.monitor.alarm.stop()
+
+    async def report_after(*percents):
+        samples.clear()
+        samples.extend(Sample(0, 10_000, loop_cpu_ms=100 * percent) for percent in percents)
+        return (await instant.admin.GetNode(admin.GetNodeRequest())).report
+
+    assert not (await report_after(90, 90)).HasField("load")
+    assert (await report_after(90, 90, 5, 5, 5, 90, 90, 90)).load == admin.NodeLoad(busy_percent=5)
+    assert (await report_after(*[90] * 6)).load == admin.NodeLoad(busy_percent=90), "so few messages are not the cause"
+    monkeypatch.setattr(node_load, "MESSAGES_PER_MINUTE_MIN", 1)
+    load = (await report_after(5, 80, 90, 90, 90, 5)).load
+    assert load.busy_percent == 80
+    assert [(each.topic, len(each.queue_shards), each.queue_count_max) for each in load.busy_topics] == [
+        ("transfers", 1, 1024)
+    ]

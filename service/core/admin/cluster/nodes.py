@@ -97,6 +97,24 @@ class BlockedKey:
 
 
 @dataclass(frozen=True)
+class BusyTopic:
+    """A topic that keeps a node busy. With priorities, a set of queues counts as one queue."""
+
+    topic: str
+    ordered_by_key: bool
+    queue_shards: Sequence[int]
+    queue_count_max: int
+
+
+@dataclass(frozen=True)
+class NodeLoad:
+    """The share of a core that a node's event loop has used, and if it is saturated, the topics that cause that."""
+
+    busy_percent: int
+    busy_topics: Sequence[BusyTopic] = ()
+
+
+@dataclass(frozen=True)
 class Warnings:
     """What a node's background scans have found. The fields are those of `NodeReport` in proto/admin.proto."""
 
@@ -107,6 +125,7 @@ class Warnings:
     blocked_keys: Sequence[BlockedKey] = ()
     handler_conflicts: Sequence[HandlerConflict] = ()
     unprotected_groups: Sequence[UnprotectedGroup] = ()
+    load: NodeLoad | None = None
 
 
 @dataclass(frozen=True)

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable
 
+from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES
 from tallymq.service.core import leaderless
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.queries.replica_queries import topic_pages
@@ -42,7 +43,21 @@ class ShardLoads:
         candidates = self._cluster.data_shards()
         numbers = [shard.number for shard in [shard for shard in candidates if shard.leader] or candidates]
         # Among equals the metadata shard comes last, because it has other work.
-        return sorted(numbers, key=lambda number: (self._queues[number], number == metadata.number, number))
+        numbers.sort(key=lambda number: (self._queues[number], number == metadata.number, number))
+        return self._leaders_in_turn(numbers) if len(self._cluster.nodes) > FAVOUR_ABOVE_NODES else numbers
+
+    def _leaders_in_turn(self, numbers: Iterable[int]) -> list[int]:
+        """Reorder shards so that no leader gets a second one of them before every leader has one.
+
+        A topic with a queue for each node then keeps one shard of each node busy, which is cheapest.
+        """
+        taken = Counter[str]()
+        rounds: dict[int, int] = {}
+        for number in numbers:
+            leader = self._cluster.shards[number].leader
+            rounds[number] = taken[leader]
+            taken[leader] += 1
+        return sorted(rounds, key=rounds.__getitem__)
 
     async def wait_for_elections(self) -> None:
         """Wait briefly for shards that are changing leaders. Queues never move, so one that is skipped gets none."""

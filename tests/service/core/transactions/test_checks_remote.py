@@ -313,3 +313,15 @@ async def test_the_timeline_tells_who_did_what(instant_eager: Running) -> None:
     done = M.LeasedRange(topic="transfers", queue=0, lease=leased.lease, first_offset=leased.first_offset, count=1)
     await node.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group="bank-b", ranges=[done]))
     assert (await events(node, id_of(0)))[-1].kind == E.TRANSACTION_EVENT_KIND_ACKNOWLEDGED
+
+
+async def test_sessions_that_open_in_a_storm_are_announced_together(instant: Running, monkeypatch) -> None:
+    monkeypatch.setattr(check_forwarder, "ANNOUNCE_PAUSE_S", 3_600)
+    elsewhere, forwarder = OtherNode(instant), instant.node.parts.data.checks.forwarder
+    await elsewhere.hears()
+    producers = [await Producer(instant, instance=instance).start() for instance in (1, 2, 3)]
+    forwarder._announce()
+    heard = [(await elsewhere.hears()).session_changes.opened for _ in range(2)]
+    assert [sorted(each.instance for each in opened) for opened in heard] == [[1], [2, 3]]
+    for producer in producers:
+        await producer.leave()
