@@ -1,12 +1,15 @@
 """Builds the load generators that are written in Go."""
 
 import functools
+import shutil
 from pathlib import Path
 
+from tests.compatibility.releases import export
 from tests.conftest import find_program
 from tests.support.toolchains import go
 
 HERE = Path(__file__).resolve().parent
+BUILD = HERE.parent / "build" / "bench"
 WITHOUT_RACE_DETECTOR = "-race=false"
 """The tests' toolchain turns the race detector on, with which a program takes five times the CPU and memory."""
 
@@ -20,3 +23,12 @@ def build_go(source: str, folder: Path) -> Path:
     path.parent.mkdir(parents=True, exist_ok=True)
     go(HERE / source, "build", WITHOUT_RACE_DETECTOR, "-o", str(path), ".")
     return path
+
+
+def build_generator(commit: str, folder: Path) -> Path:
+    """Build this tree's load generator, with the Go library of `commit` if that is given."""
+    if not commit:
+        return build_go("library/load", BUILD)
+    export(commit, folder)
+    source = shutil.copytree(HERE / "library" / "load", folder / "benchmarks" / "library" / "load", dirs_exist_ok=True)
+    return build_go(str(source), folder)

@@ -6,7 +6,6 @@ second. Every part runs on new nodes, which balance their leaderships every 5 s.
 
 import argparse
 import resource
-import shutil
 import statistics
 import tempfile
 import time
@@ -18,7 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.compiled import HERE, build_go
+from benchmarks.compiled import BUILD, build_generator
 from benchmarks.fleet.clients import RATE, TOPICS, Fleet, running_fleet
 from benchmarks.library import jetstream, messages
 from benchmarks.runs import standing_still
@@ -29,7 +28,6 @@ from tests.compatibility.releases import export
 from tests.support.calls import calls_of
 from tests.support.nodes import CALL_S, Cluster, Node
 
-BUILD = HERE.parent / "build" / "bench"
 BALANCE_MS = 5_000
 SETTLE_S = 3.0
 ROUNDS = 3
@@ -210,15 +208,6 @@ PARTS: Mapping[str, Callable[[Rig], Iterator[Row]]] = {
 }
 
 
-def build(commit: str, folder: Path) -> Path:
-    """Build this tree's load generator, with the Go library of `commit` if that is given."""
-    if not commit:
-        return build_go("library/load", BUILD)
-    export(commit, folder)
-    source = shutil.copytree(HERE / "library" / "load", folder / "benchmarks" / "library" / "load", dirs_exist_ok=True)
-    return build_go(str(source), folder)
-
-
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=PARTS, default=[*PARTS], help="the parts to run (all)")
@@ -235,7 +224,7 @@ def main() -> None:
         parser.error(f"{given.clients:,} clients need a limit of {4 * given.clients:,} open files; see `ulimit -Hn`")
     with tempfile.TemporaryDirectory() as folder:
         code = export(given.nodes_commit, Path(folder, "nodes")) if given.nodes_commit else {}
-        program = build(given.library_commit, Path(folder, "library"))
+        program = build_generator(given.library_commit, Path(folder, "library"))
         rig = Rig(program, code, given.clients, given.few, given.seconds)
         print("| what | measured | target |\n| --- | --- | --- |")
         for part in given.only:

@@ -4,6 +4,7 @@ import json
 import re
 from dataclasses import replace
 from pathlib import Path
+from statistics import mean
 
 import pytest
 
@@ -77,6 +78,39 @@ def test_a_plan_is_the_smallest_that_survives_a_lost_node(rate, replicas):
     survivors = found.clusters * max(replicas, found.nodes - 1)
     assert survivors * found.data_bytes >= replicas * rate * 1024 * WEEK_MS / 1000
     assert found.data_bytes < model.DISK_SHARE * found.disk_bytes
+
+
+@pytest.mark.parametrize("clients", [1, 1_000])
+def test_each_further_node_adds_something_but_not_all_of_a_share(clients):
+    workload = Workload(10_000, 1024, clients=clients)
+    rates = [model.sustainable_rate(workload, 1.0, nodes) for nodes in range(3, NODES_MAX + 1)]
+    assert rates == sorted(set(rates))
+    assert rates[-1] < 0.9 * rates[0] * NODES_MAX / 3
+
+
+def test_the_efficiency_is_that_of_the_published_runs():
+    rows = json.loads((GUIDE.parents[2] / "benchmarks/results/scale_out.json").read_text(encoding="utf-8"))["rows"]
+
+    def measured(nodes, shape):
+        own = [row for row in rows if (row["nodes"], row["shape"]) == (nodes, shape) and row["kind"] != "keyed"]
+        return mean(large[0] / small[0] for row in own for large, small in zip(row["large"], row["small"], strict=True))
+
+    for shape, used in (("shared", model.SHARED_EFFICIENCY), ("many", model.LONE_EFFICIENCY)):
+        assert used[1:] == tuple(round(measured(nodes, shape), 2) for nodes in model.MEASURED_NODES[1:])
+
+
+def test_a_plan_says_when_it_extrapolates(offline):
+    small, measured, large = (" ".join(offline("--rate", rate).data["assumptions"]) for rate in ("1k", "20k", "1M"))
+    assert "in a cluster of three" not in small
+    assert "That was measured on one machine" in measured
+    assert "is extrapolated: it was measured up to 15 nodes" in large
+
+
+def test_the_loss_of_a_large_cluster_that_was_measured_is_not_counted_twice(with_bench):
+    def cpu_us(measured_nodes):
+        return with_bench(BENCH | OF_NODES | {"nodes": measured_nodes}).data["plan"]["cpu_us"]
+
+    assert cpu_us(9) == pytest.approx(cpu_us(3) * Workload(1, 1024).efficiency(9), abs=0.1)
 
 
 def test_lone_messages_are_padded_only_up_to_what_compaction_allows():
@@ -243,7 +277,7 @@ def test_many_clients_cost_more_until_their_rates_fill_frames(offline):
 
     shared, lone, busy = plan("700", "1"), plan("700", "128"), plan("700k", "128")
     assert lone["plan"]["cpu_us"] > 10 * shared["plan"]["cpu_us"]
-    assert busy["plan"]["cpu_us"] < 1.5 * shared["plan"]["cpu_us"]
+    assert busy["plan"]["cpu_us"] < 1.5 * plan("700k", "1")["plan"]["cpu_us"]
     assert lone["plan"]["shard_rate"] < 1_000 < shared["plan"]["shard_rate"]
     assert "--clients" in " ".join(shared["assumptions"])
     assert "128 client processes" in " ".join(lone["assumptions"])

@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 from structlog.testing import capture_logs
 
-from tests.hotpath import transfers
+from tests.hotpath import sizes, transfers
 from tests.hotpath.instructions import count_instructions
-from tests.hotpath.saved import CALLS, INSTRUCTIONS, STEPS
+from tests.hotpath.saved import CALLS, INSTRUCTIONS, SIZES, STEPS
 from tests.hotpath.work import WORKS, Work, run
 
 
@@ -41,7 +41,7 @@ def main() -> int:
     print("\n".join(lines))
     if not options.instructions and not options.profile:
         with capture_logs():
-            worse += count_steps(options)
+            worse += count_steps(options) + count_sizes(options)
     return 1 if worse else 0
 
 
@@ -54,6 +54,20 @@ def count_steps(options: argparse.Namespace) -> list[str]:
             if options.save:
                 STEPS.save(load.name, steps)
             line, exceeded = STEPS.compare(load.name, steps)
+            print(line)
+            worse += exceeded
+    return worse
+
+
+def count_sizes(options: argparse.Namespace) -> list[str]:
+    """Print the counts of each size of cluster, and return those that exceed their baselines."""
+    worse: list[str] = []
+    for size in sizes.NODE_COUNTS:
+        if options.only in (name := sizes.name_of(size)):
+            counts = sizes.run(size)
+            if options.save:
+                SIZES.save(name, counts)
+            line, exceeded = SIZES.compare(name, counts)
             print(line)
             worse += exceeded
     return worse

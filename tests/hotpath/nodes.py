@@ -1,4 +1,4 @@
-"""Three in-process nodes with the real host, log, Raft, store and services. Threads and sockets are simulated."""
+"""In-process nodes with the real host, log, Raft, store and services. Threads and sockets are simulated."""
 
 import asyncio
 import random
@@ -24,6 +24,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.events import Events
 from tallymq.service.server.wiring import Parts
+from tallymq.txn.model.types import STATE_MACHINE_VERSION
 from tests.hotpath.loop import CROSSING_S, VirtualCpuMonitor, VirtualWorker
 
 NAMES = ("node-1", "node-2", "node-3")
@@ -60,6 +61,8 @@ class VirtualLinks:
         self.context = copy_context()
         self.raft_messages = 0
         """How many Raft messages this node has sent. The merged heartbeats of idle shards are not among them."""
+        self.messages = 0
+        """How many messages of any kind this node has sent."""
 
     def join(self, others: "Sequence[VirtualLinks]") -> None:
         """Connect to each of these nodes."""
@@ -78,7 +81,9 @@ class VirtualLinks:
         """Do nothing: these links have no certificates."""
 
     def greeting(self, peer: str) -> Greeting | None:
-        return Greeting(peer, takes_heartbeats=True) if peer in self._others else None
+        if peer not in self._others:
+            return None
+        return Greeting(peer, machine_version=STATE_MACHINE_VERSION, takes_service=True, takes_heartbeats=True)
 
     def set_peers(self, peers: Addresses) -> None:
         """Do nothing: all nodes stay connected."""
@@ -92,6 +97,7 @@ class VirtualLinks:
     def send(self, peer: str, shard: int, payload: Sequence[Bytes], urgent: bool, kind: int = KIND_MESSAGE) -> bool:
         if peer not in self._others:
             return False
+        self.messages += 1
         self.raft_messages += kind == KIND_MESSAGE
         taken = self._queues[peer].put(kind, shard, payload, urgent)
         if peer not in self._due:
@@ -141,9 +147,18 @@ class HotNode:
         """Start like `Host.start`, but without ports or periodic tasks."""
         self.host._membership.start(self.host._members)
         self.host._committer.wake()
-        addresses = [NodeAddress(name, f"{name}:7070", f"{name}:7071") for name in NAMES]
-        cluster = Cluster(node=self.settings.node, name="hot", host=self.host, nodes=addresses, now_ms=wall_ms)
+        cluster = Cluster(
+            node=self.settings.node,
+            name="hot",
+            host=self.host,
+            nodes=[NodeAddress(each.node, f"{each.node}:7070", f"{each.node}:7071") for each in self.settings.members],
+            now_ms=wall_ms,
+            replication_factor=self.settings.replication_factor,
+        )
         self.parts = Parts(cluster, load(None, {}, {}), Metrics(), random.Random(SEED), self._events)
+
+    def start_data_path(self) -> None:
+        """Start only those controllers that messages need."""
         self.parts.data.checks.shards.start()
         self.parts.shards.timers.start()
         self.parts.shards.reconcile.start()
@@ -191,14 +206,23 @@ def _virtual() -> Iterator[None]:
 
 @contextmanager
 def running(folder: Path) -> Iterator[list[HotNode]]:
-    """Three nodes, on the running loop."""
-    members = tuple(Member(name, "127.0.0.1", 7000 + at) for at, name in enumerate(NAMES))
+    """Three nodes on the running loop, with only those controllers that messages need."""
+    with connected(folder, NAMES) as nodes:
+        for node in nodes:
+            node.links.context.run(node.start_data_path)
+        yield nodes
+
+
+@contextmanager
+def connected(folder: Path, names: Sequence[str], **layout: int) -> Iterator[list[HotNode]]:
+    """Nodes on the running loop, whose controllers have not started. `layout` has fields of `HostSettings`."""
+    members = tuple(Member(name, "127.0.0.1", 7000 + at) for at, name in enumerate(names))
     nodes: list[HotNode] = []
     with _virtual():
         try:
-            for name in NAMES:
+            for name in names:
                 settings = HostSettings(
-                    node=name, cluster="hot", data_directory=folder / name, members=members, free_bytes_min=0
+                    node=name, cluster="hot", data_directory=folder / name, members=members, free_bytes_min=0, **layout
                 )
                 context = copy_context()
                 context.run(DOER.set, name)

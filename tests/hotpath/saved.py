@@ -1,4 +1,4 @@
-"""The saved baselines: the cost per frame of each workload, and the steps per transfer of each load."""
+"""The saved baselines: the costs of a frame, of a transfer, and of each size of cluster."""
 
 import json
 from collections.abc import Mapping
@@ -42,9 +42,10 @@ class Saved:
 
 @dataclass(frozen=True)
 class SavedSteps:
-    """The baselines of a transfer: for each load, a count of each kind of step."""
+    """For each load, a count of each kind of step. A count may grow to `worse_max` times its baseline."""
 
     path: Path
+    worse_max: float
 
     def read(self) -> dict[str, dict[str, float]]:
         """Read the baselines."""
@@ -61,11 +62,12 @@ class SavedSteps:
         for step, count in found.items():
             before = saved.get(step, 0.0)
             parts.append(f"{before:g} -> {round(count, 2):g} {step}")
-            if round(count, 2) > before * STEPS_WORSE_MAX:
+            if round(count, 2) > before * self.worse_max:
                 worse.append(step)
         return f"{load}: {', '.join(parts)}", worse
 
 
-STEPS = SavedSteps(Path(__file__).with_name("saved_steps.json"))
+STEPS = SavedSteps(Path(__file__).with_name("saved_steps.json"), STEPS_WORSE_MAX)
+SIZES = SavedSteps(Path(__file__).with_name("saved_sizes.json"), WORSE_MAX)
 CALLS = Saved(Path(__file__).with_name("saved_calls.json"), "calls")
 INSTRUCTIONS = Saved(Path(__file__).with_name("saved_instructions.json"), "yardsticks of instructions")

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.hotpath import transfers
+from tests.hotpath import sizes, transfers
 from tests.hotpath.instructions import count_instructions
-from tests.hotpath.saved import CALLS, INSTRUCTIONS, STEPS, WORSE_MAX, Saved
+from tests.hotpath.saved import CALLS, INSTRUCTIONS, SIZES, STEPS, WORSE_MAX, Saved
 from tests.hotpath.work import WORKS, Work, run
 
 
@@ -22,6 +22,13 @@ def test_the_hot_path_stays_close_to_its_baseline_of_calls(work: Work) -> None:
 @pytest.mark.parametrize("load", [pytest.param(load, id=load.name) for load in transfers.LOADS])
 def test_a_transfer_stays_close_to_its_baseline_of_steps(load: transfers.Load) -> None:
     line, worse = STEPS.compare(load.name, transfers.run(load))
+    print(line)
+    assert not worse, line
+
+
+@pytest.mark.long
+def test_nine_nodes_stay_close_to_their_baseline() -> None:
+    line, worse = SIZES.compare(sizes.name_of(9), sizes.run(9))
     print(line)
     assert not worse, line
 

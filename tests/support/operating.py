@@ -152,7 +152,12 @@ class Operated:
 
 @contextmanager
 def operating(
-    folder: Path, signs: Sequence[str] = ("node-1", "node-2", "node-3"), nodes: int = 3, **more: object
+    folder: Path,
+    signs: Sequence[str] = ("node-1", "node-2", "node-3"),
+    nodes: int = 3,
+    *,
+    spreads_queues: bool = True,
+    **more: object,
 ) -> Iterator[Operated]:
     """Start a cluster with a topic. The nodes in `signs` get the CA key; `more` adds settings for all nodes."""
     settings = {
@@ -166,6 +171,8 @@ def operating(
             file = cluster.node(name).folder / "node.toml"
             key = f"peer_ca_key = {as_toml(str(folder / 'certs' / 'ca-key.pem'))}\n"
             file.write_text(key + file.read_text(encoding="utf-8"), encoding="utf-8")
+        for node in cluster.nodes:
+            node.spreads_queues = spreads_queues
         cluster.start()
         cluster.create_topic(TOPIC)
         yield Operated(folder, cluster)

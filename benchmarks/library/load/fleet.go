@@ -29,7 +29,7 @@ func fleet(ctx context.Context) error {
 	starting.SetLimit(*connecting)
 	for number := range members {
 		starting.Go(func() (err error) {
-			if members[number], err = connect(serviceOf(number)); err == nil {
+			if members[number], err = connect(*address, serviceOf(number)); err == nil {
 				go consume(ctx, members[number], serviceOf(number))
 				sendTo(ctx, members[number], serviceOf(number+1))
 			}

@@ -2,7 +2,7 @@
 //
 // The kinds "transactions", "publish" and "jetstream" print "begin" and "end" around the measurement window, and then
 // one line of JSON, like benchmarks/load.py. The kinds "debit" and "credit" are the two applications of
-// benchmarks/transfers, and "fleet" has the clients of benchmarks/fleet.
+// benchmarks/transfers, "fleet" has the clients of benchmarks/fleet, and "scale-out" those of benchmarks/scale_out.py.
 package main
 
 import (
@@ -34,6 +34,7 @@ var (
 	clients   = flag.Int("clients", 1, "the number of clients, each with its own connections")
 	bodyBytes = flag.Int("body-bytes", 1024, "the size of a body")
 	measured  = flag.Duration("measure", 8*time.Second, "the measured time")
+	timeout   = flag.Duration("timeout", 0, "the timeout of a call; 0 is the library's default")
 	warmUp    = flag.Duration("warm-up", 2*time.Second, "the time before that")
 )
 
@@ -44,20 +45,20 @@ func main() {
 	flag.Parse()
 	kinds := map[string]func(context.Context) error{
 		"transactions": transactions, "publish": publish, "jetstream": publishToJetStream,
-		"debit": debit, "credit": credit, "fleet": fleet,
+		"debit": debit, "credit": credit, "fleet": fleet, "scale-out": scaleOut,
 	}
 	run := kinds[flag.Arg(0)]
 	if run == nil {
-		log.Fatal("usage: load [FLAGS] transactions | publish | jetstream | debit | credit | fleet")
+		log.Fatal("usage: load [FLAGS] transactions | publish | jetstream | debit | credit | fleet | scale-out")
 	}
 	if err := run(context.Background()); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func connect(service string) (*tallymq.Client, error) {
+func connect(servers, service string) (*tallymq.Client, error) {
 	return tallymq.NewClient(tallymq.Config{
-		Nodes: strings.Split(*address, ","), Service: service,
+		Nodes: strings.Split(servers, ","), Service: service, Timeout: *timeout,
 		Check: func(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) { return tallymq.Undecided, nil },
 	})
 }
@@ -90,7 +91,7 @@ func measureClients(ctx context.Context, send func(context.Context, *tallymq.Cli
 	message := tallymq.Message{Topic: *topic, Body: randomBody()}
 	var works []operation
 	for range *clients {
-		client, err := connect("bench")
+		client, err := connect(*address, "bench")
 		if err != nil {
 			return err
 		}
@@ -100,8 +101,14 @@ func measureClients(ctx context.Context, send func(context.Context, *tallymq.Cli
 	return measure(ctx, works)
 }
 
-// measure warms up, measures, and prints the summary.
+// measure connects, warms up, measures, and prints the summary.
 func measure(ctx context.Context, works []operation) error {
+	started := time.Now()
+	first, err := offer(ctx, 0, works...)
+	if err != nil {
+		return err
+	}
+	connecting := time.Since(started)
 	early, err := offer(ctx, *warmUp, works...)
 	if err != nil {
 		return err
@@ -132,7 +139,10 @@ func measure(ctx context.Context, works []operation) error {
 		"seconds":      took.Seconds(),
 		"client_cpu_s": cpu.Seconds(),
 		"latencies_us": histogram,
-		"details":      map[string]any{"sent": len(early) + len(latencies), "client's peak MB": peak},
+		"details": map[string]any{
+			"sent": len(first) + len(early) + len(latencies), "client's peak MB": peak,
+			"seconds to connect": connecting.Seconds(),
+		},
 	})
 }
 

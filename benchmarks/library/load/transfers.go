@@ -37,7 +37,7 @@ func withStore(ctx context.Context, service string, use func(*tallypgx.Store) er
 		return err
 	}
 	defer pool.Close()
-	client, err := connect(service)
+	client, err := connect(*address, service)
 	if err != nil {
 		return err
 	}

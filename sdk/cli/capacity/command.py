@@ -171,13 +171,24 @@ def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
         "Topics, or the queues of a busy one (`topic create --spread`), are spread evenly over the shards.",
     ]
     if found.nodes > workload.replicas:
-        assumptions.append("Scaling with nodes is extrapolated from CPU time, not measured across machines.")
+        assumptions += _scaling_assumptions(workload, found)
     if found.clusters > 1:
         assumptions.append(
             f"A cluster has at most {model.NODES_MAX} nodes, so the application must divide its topics among"
             " independent clusters. No transaction spans two of them."
         )
     return assumptions
+
+
+def _scaling_assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
+    largest = model.MEASURED_NODES[-1]
+    basis = f"is extrapolated: it was measured up to {largest} nodes" if found.nodes > largest else "was measured"
+    share = f"Each of {found.nodes} nodes carries {workload.efficiency(found.nodes):.0%} of what it would"
+    return [
+        f"{share} in a cluster of three. That {basis} on one machine, and not across machines.",
+        f"The shards come from `tallymq shard add --total {found.shards}`, and the clients are of 0.6.0 or later.",
+        "Messages have no key. Keys scatter a shared client's messages over more frames: measure such a load.",
+    ]
 
 
 def _clients_assumption(workload: model.Workload) -> str:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import math
+from bisect import bisect_left
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from tallymq._cluster.uneven_load import SHARDS_PER_NODE
+
 NODES_MAX = 32
-SHARDS_MIN, SHARDS_PER_NODE = 4, 3
+SHARDS_MIN = 4
 RATE_SHARE = 0.7
 """The part of the sustainable rate that a plan uses while one node is lost."""
 DISK_SHARE = 0.8
@@ -24,6 +28,12 @@ LONE_DELIVERY_US = LONE_US["transactions"]
 """An estimate: a lease and an acknowledgement are two commands too."""
 CLIENT_FRAMES_PER_S = 100
 """A client that sends more messages than this puts several into a frame, since a busy leader takes 10 ms to answer."""
+
+# The rate of one cluster, as a share of that of the same nodes in separate clusters of three. Each value is the mean of
+# the runs without keys in benchmarks/results/scale_out.json.
+MEASURED_NODES = (3, 6, 9, 15)
+SHARED_EFFICIENCY = (1.0, 0.88, 0.88, 0.83)
+LONE_EFFICIENCY = (1.0, 0.97, 0.86, 0.71)
 
 RECORD_BYTES = 20
 """Log and store space per message besides its content."""
@@ -66,9 +76,25 @@ class Workload:
         slope = max(0.0, values[low + 1] - values[low]) / (SIZES_BYTES[low + 1] - SIZES_BYTES[low])
         return values[low] + slope * (self.size_bytes - SIZES_BYTES[low])
 
-    def slowdown(self, cluster_cpu_us: float) -> float:
+    def efficiency(self, nodes: int) -> float:
+        """Return what a node of a cluster of this size carries, as a share of what it would in a cluster of three."""
+        shared, lone = _efficiency(SHARED_EFFICIENCY, nodes), _efficiency(LONE_EFFICIENCY, nodes)
+        return shared + self.lone_share * (lone - shared)
+
+    def slowdown(self, cluster_cpu_us: float, nodes: int) -> float:
         """Return the ratio to the reference machine of a cluster whose nodes together took this long per message."""
-        return cluster_cpu_us / (self.replicas + 1) / self.reference_us
+        return cluster_cpu_us * self.efficiency(nodes) / (self.replicas + 1) / self.reference_us
+
+
+def _efficiency(measured: Sequence[float], nodes: int) -> float:
+    """Interpolate between MEASURED_NODES. Beyond them, each doubling loses the same share as on average up to there."""
+    if nodes <= MEASURED_NODES[0]:
+        return 1.0
+    if nodes > MEASURED_NODES[-1]:
+        return math.pow(measured[-1], math.log(nodes / MEASURED_NODES[0], MEASURED_NODES[-1] / MEASURED_NODES[0]))
+    high = bisect_left(MEASURED_NODES, nodes)
+    part = (nodes - MEASURED_NODES[high - 1]) / (MEASURED_NODES[high] - MEASURED_NODES[high - 1])
+    return measured[high - 1] + part * (measured[high] - measured[high - 1])
 
 
 @dataclass(frozen=True)
@@ -90,6 +116,11 @@ class Plan:
     """The most that a topic on one shard should get, which leaves its leader the same headroom as a node."""
 
 
+def shards_for(nodes: int) -> int:
+    """Return the shards of a cluster, with shard 0."""
+    return SHARDS_MIN if nodes <= 3 else SHARDS_PER_NODE * nodes + 1
+
+
 def replica_share(replicas: int, nodes: int) -> float:
     """Return the part of a cluster's messages that one node stores."""
     return min(1.0, replicas / nodes)
@@ -98,7 +129,7 @@ def replica_share(replicas: int, nodes: int) -> float:
 def sustainable_rate(workload: Workload, slowdown: float, nodes: int) -> float:
     """Return the messages per second at which `nodes` evenly loaded nodes each use a whole core."""
     node_us = workload.reference_us * slowdown * (replica_share(workload.replicas, nodes) + 1 / nodes)
-    return 1e6 / node_us
+    return workload.efficiency(nodes) * 1e6 / node_us
 
 
 def written_bytes_per_s(workload: Workload, slowdown: float, nodes: int) -> float:
@@ -143,10 +174,10 @@ def _sized(workload: Workload, slowdown: float, retention_ms: int, clusters: int
     return Plan(
         clusters=clusters,
         nodes=nodes,
-        shards=SHARDS_MIN if nodes <= 3 else SHARDS_PER_NODE * nodes + 1,
+        shards=shards_for(nodes),
         sustainable_rate=math.floor(clusters * sustainable_rate(workload, slowdown, nodes)),
         sustainable_rate_one_lost=math.floor(clusters * limit),
-        cpu_us=round(workload.reference_us * slowdown * (workload.replicas + 1), 1),
+        cpu_us=round(workload.reference_us * slowdown * (workload.replicas + 1) / workload.efficiency(nodes), 1),
         data_bytes=math.ceil(data_bytes),
         disk_bytes=math.ceil(data_bytes / DISK_SHARE) + DISK_FIXED_BYTES,
         network_in_bytes_per_s=math.ceil(live_per_s),

@@ -49,6 +49,7 @@ class _BenchResult(msgspec.Struct):
     rate: float | None = None
     clients: Annotated[int, msgspec.Meta(ge=1, le=1 << 30)] | None = None
     replicas: Annotated[int, msgspec.Meta(ge=1, le=16)] | None = None
+    nodes: Annotated[int, msgspec.Meta(ge=1, le=1_000)] | None = None
     server_cpu_us: _Positive | None = None
     busiest_node_cores: float | None = None
 
@@ -74,7 +75,7 @@ def from_bench(file: BinaryIO) -> Speed:
         note += " It has no CPU figures of the nodes, so three saturated nodes are assumed."
     else:
         raise _bad("it has no CPU figures of the nodes, and its --rate hides their limit")
-    slowdown = workload.slowdown(cpu_us)
+    slowdown = workload.slowdown(cpu_us, result.nodes or 3)
     if not SLOWDOWN_MIN <= slowdown <= SLOWDOWN_MAX:
         raise _bad(f"{cpu_us:g} microseconds of CPU per message is not plausible")
     return Speed(slowdown, "bench", note)
@@ -117,4 +118,4 @@ def from_history(histories: Mapping[str, Sequence[HistorySample]], replicas: int
     note = f"CPU costs are from the cluster's last five minutes: {kind}, {size_text(size_bytes)} at {stored:,.0f}/s."
     if clients > 1:
         note += f" That load is taken to come from {clients:,} clients too; if not, use --bench or --reference."
-    return Speed(workload.slowdown(cores * 1e6 / stored), "cluster", note)
+    return Speed(workload.slowdown(cores * 1e6 / stored, len(histories)), "cluster", note)
