@@ -89,7 +89,9 @@ def test_each_further_node_adds_something_but_not_all_of_a_share(clients):
 
 
 def test_the_efficiency_is_that_of_the_published_runs():
-    rows = json.loads((GUIDE.parents[2] / "benchmarks/results/scale_out.json").read_text(encoding="utf-8"))["rows"]
+    rows = json.loads((GUIDE.parents[2] / "benchmarks/results/scale_out/rounds.json").read_text(encoding="utf-8"))[
+        "rows"
+    ]
 
     def measured(nodes, shape):
         own = [row for row in rows if (row["nodes"], row["shape"]) == (nodes, shape) and row["kind"] != "keyed"]

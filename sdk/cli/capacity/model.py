@@ -30,7 +30,7 @@ CLIENT_FRAMES_PER_S = 100
 """A client that sends more messages than this puts several into a frame, since a busy leader takes 10 ms to answer."""
 
 # The rate of one cluster, as a share of that of the same nodes in separate clusters of three. Each value is the mean of
-# the runs without keys in benchmarks/results/scale_out.json.
+# the runs without keys in benchmarks/results/scale_out/rounds.json.
 MEASURED_NODES = (3, 6, 9, 15)
 SHARED_EFFICIENCY = (1.0, 0.88, 0.88, 0.83)
 LONE_EFFICIENCY = (1.0, 0.97, 0.86, 0.71)
@@ -78,6 +78,8 @@ class Workload:
 
     def efficiency(self, nodes: int) -> float:
         """Return what a node of a cluster of this size carries, as a share of what it would in a cluster of three."""
+        if nodes <= max(self.replicas, MEASURED_NODES[0]):
+            return 1.0
         shared, lone = _efficiency(SHARED_EFFICIENCY, nodes), _efficiency(LONE_EFFICIENCY, nodes)
         return shared + self.lone_share * (lone - shared)
 
@@ -88,8 +90,6 @@ class Workload:
 
 def _efficiency(measured: Sequence[float], nodes: int) -> float:
     """Interpolate between MEASURED_NODES. Beyond them, each doubling loses the same share as on average up to there."""
-    if nodes <= MEASURED_NODES[0]:
-        return 1.0
     if nodes > MEASURED_NODES[-1]:
         return math.pow(measured[-1], math.log(nodes / MEASURED_NODES[0], MEASURED_NODES[-1] / MEASURED_NODES[0]))
     high = bisect_left(MEASURED_NODES, nodes)
