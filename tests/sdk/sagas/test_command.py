@@ -17,7 +17,7 @@ from tests.cli.conftest import _clean_environment, bare  # noqa: F401 - fixtures
 from tests.sdk import adapters
 from tests.sdk.conftest import ask
 from tests.sdk.sagas.conftest import ONCE, REPLIES, WAIT_S, step
-from tests.support import nodejs
+from tests.support import toolchains
 from tests.support.ports import free_port
 from tests.support.waiting import wait_for
 
@@ -133,7 +133,7 @@ def test_retry_ends_stuck_sagas(saga, cluster, path, monkeypatch):
 @pytest.mark.long
 def test_the_example_refunds_a_transfer_and_cancels_an_order(tmp_path):
     path = tmp_path / "bank.db"
-    command = [sys.executable, str(nodejs.EXAMPLES / "python/sagas.py"), "memory://", f"sqlite:///{path}"]
+    command = [sys.executable, str(toolchains.EXAMPLES / "python/sagas.py"), "memory://", f"sqlite:///{path}"]
     said = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True).stdout
     assert sorted(said.splitlines()) == [
         "from-hanmeimei was confirmed",
