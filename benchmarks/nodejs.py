@@ -4,7 +4,6 @@ It compares Python's half messages with the Node.js package on `pg`, on three no
 has been credited. Python's sender runs in this process, so its memory includes the benchmark's own modules.
 """
 
-import argparse
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
@@ -12,7 +11,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.transfers.job import ACCOUNTS
-from benchmarks.transfers.pairs import Bench, Client, report
+from benchmarks.transfers.pairs import Bench, Client, parse_options, report
 from tests.support import nodejs
 from tests.support.nodes import Cluster
 
@@ -38,11 +37,7 @@ def start_package(bench: Bench, nodes: str) -> Client:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=7.0, help="how long each run sends (7)")
-    parser.add_argument("--warm-up", type=float, default=10.0, help="how long each client warms up (10)")
-    parser.add_argument("--rounds", type=int, default=3, help="the medians of so many rounds are reported (3)")
-    given = parser.parse_args()
+    given = parse_options(__doc__, warm_up_s=10)
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster.create(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
         bench = Bench(stack, cluster, [TOPIC])

@@ -5,13 +5,12 @@ HTTP), on three nodes. Each has a sender and a receiver, which stay up for all r
 has a heap of 256 MB. A run ends when its last transfer has been credited.
 """
 
-import argparse
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks.transfers.job import ACCOUNTS
-from benchmarks.transfers.pairs import Bench, Client, report
+from benchmarks.transfers.pairs import Bench, Client, parse_options, report
 from tests.support import toolchains
 from tests.support.java import build_example
 from tests.support.nodes import Cluster
@@ -66,11 +65,7 @@ class Examples:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--seconds", type=float, default=7.0, help="how long each run sends (7)")
-    parser.add_argument("--warm-up", type=float, default=45.0, help="how long each pair of JVMs warms up (45)")
-    parser.add_argument("--rounds", type=int, default=3, help="the medians of so many rounds are reported (3)")
-    given = parser.parse_args()
+    given = parse_options(__doc__, warm_up_s=45)
     with ExitStack() as stack:
         examples = Examples(stack)
         bench = examples.bench

@@ -1,5 +1,6 @@
 """Measures pairs of a sender and a receiver that stay up for all rounds, so that their runtimes are warm."""
 
+import argparse
 import statistics
 import subprocess
 import time
@@ -78,6 +79,15 @@ class Bench:
     def _cpu_s(self, client: Client) -> list[float]:
         own = [sum(psutil.Process(pid).cpu_times()[:2]) for pid in (client.sender_pid, client.receiver_pid)]
         return [*own, sum(node.cpu_s() for node in self._cluster.nodes), sender.cpu_s(self.postgres.pid)]
+
+
+def parse_options(description: str, warm_up_s: float) -> argparse.Namespace:
+    """Return the options of a comparison."""
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--seconds", type=float, default=7.0, help="how long each run sends (7)")
+    parser.add_argument("--warm-up", type=float, default=warm_up_s, help="how long each client warms up (%(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, help="the medians of so many rounds are reported (3)")
+    return parser.parse_args()
 
 
 def report(clients: dict[str, Client]) -> None:
