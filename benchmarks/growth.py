@@ -12,11 +12,10 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.compiled import BUILD, build_go
-from benchmarks.scale_out import add_shards, create_topic, is_balanced
-from tallymq.cli.capacity.model import shards_for
+from benchmarks.scale_out import add_shards, create_topic
+from tallymq._cluster.shard_advice import shards_for
 from tests.support.nodes import Cluster
-from tests.support.operating import END_S, Operated, operating
-from tests.support.waiting import wait_for
+from tests.support.operating import Operated, operating
 
 NODES = 9
 CLIENTS = 16
@@ -40,7 +39,7 @@ def load(addresses: str, topic: str, *flags: str) -> Iterator[None]:
 
 def report(step: str, cluster: Cluster) -> None:
     """Print a row of the table."""
-    wait_for("even leaderships", lambda: is_balanced(cluster), END_S)
+    cluster.wait_balanced()
     time.sleep(SETTLE_S)
     before = [node.cpu_s() for node in cluster.nodes]
     time.sleep(MEASURED_S)

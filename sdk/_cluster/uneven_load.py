@@ -6,13 +6,12 @@ from collections import Counter
 from collections.abc import Iterator
 
 from tallymq._cluster.setup import Notice
+from tallymq._cluster.shard_advice import shards_for
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
 IDLE_PERCENT_MAX = 35
 """Half the load at which a node counts as saturated, so an idle node has the time for half of that node's work."""
-SHARDS_PER_NODE = 3
-"""Several shards on each node leave something to move to a new node."""
 
 
 def uneven_load_notices(cluster_view: Survey) -> Iterator[Notice]:
@@ -24,7 +23,9 @@ def uneven_load_notices(cluster_view: Survey) -> Iterator[Notice]:
     }
     idle = sorted((node for node in percents if percents[node] <= IDLE_PERCENT_MAX), key=percents.__getitem__)
     for answer in cluster_view.responding if idle else ():
-        if topics := answer.report.load.busy_topics:
+        topics = answer.report.load.busy_topics
+        # The load is that of the last minute, so the node may have given the topic's shards away since.
+        if topics and _queues_led(answer, topics[0]):
             message = (
                 f"{answer.node} is saturated: it has used {answer.report.load.busy_percent}% of its core for a minute, "
                 f"while {idle[0]} has used {percents[idle[0]]}%. Its busiest topic is {topics[0].topic}."
@@ -44,6 +45,11 @@ def _is_drained(node: str, cluster_view: Survey) -> bool:
 
 def _led(answer: Answer) -> list[admin.ShardReport]:
     return [each for each in answer.shards if each.leads]
+
+
+def _queues_led(answer: Answer, topic: admin.BusyTopic) -> int:
+    led = {each.status.shard for each in _led(answer)}
+    return sum(shard in led for shard in topic.queue_shards)
 
 
 def _transfer(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
@@ -67,12 +73,8 @@ def _transfer(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
 
 def _skew(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
     """Return the cause if an idle node leads as many of the topic's queues, so that more would not help; else ""."""
-    queues = Counter(saturated.report.load.busy_topics[0].queue_shards)
-
-    def queues_of(answer: Answer) -> int:
-        return sum(queues[each.status.shard] for each in _led(answer))
-
-    if any(queues_of(cluster_view.node(node)) >= queues_of(saturated) for node in idle):
+    topic = saturated.report.load.busy_topics[0]
+    if any(_queues_led(cluster_view.node(node), topic) >= _queues_led(saturated, topic) for node in idle):
         return "An idle node leads as many of its queues, so a few keys carry its load. Only other keys can share it."
     return ""
 
@@ -81,7 +83,7 @@ def _spread(topic: admin.BusyTopic, cluster_view: Survey) -> str:
     """Return how to bring a topic to the shards of other nodes."""
     nodes, queues = len(cluster_view.answers), Counter(topic.queue_shards)
     if cluster_view.shard_count < nodes:
-        return f"Add shards: `tallymq shard add --total {SHARDS_PER_NODE * nodes + 1}`. Then check the health again."
+        return f"Add shards: `tallymq shard add --total {shards_for(nodes)}`. Then check the health again."
     # Unless every node holds every shard, shard 0 gets no new queues.
     shards = range(int(cluster_view.replicas_per_shard < nodes), cluster_view.shard_count)
     even = len(topic.queue_shards) + sum(max(queues.values()) - queues[shard] for shard in shards)

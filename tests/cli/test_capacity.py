@@ -8,6 +8,7 @@ from statistics import mean
 
 import pytest
 
+from tallymq._cluster.shard_advice import SHARDS_PER_NODE
 from tallymq.admin import HistorySample
 from tallymq.admin._reading import read_all
 from tallymq.cli import command
@@ -58,7 +59,7 @@ def serve(server, history, **report):
 
 
 def test_the_limits_are_the_servers():
-    assert (model.NODES_MAX, model.SHARDS_PER_NODE) == (NODES_MAX, SHARDS_EACH)
+    assert (model.NODES_MAX, SHARDS_PER_NODE) == (NODES_MAX, SHARDS_EACH)
 
 
 @pytest.mark.parametrize("replicas", [3, 5])

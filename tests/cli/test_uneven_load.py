@@ -62,3 +62,7 @@ def test_there_is_no_notice_unless_a_node_that_may_lead_is_known_to_idle():
     for answer in unknown.answers[1:]:
         answer.report.ClearField("load")
     assert findings(busy) == findings(drained) == findings(unknown) == []
+
+
+def test_there_is_no_notice_once_the_node_has_given_the_topic_away():
+    assert findings(survey([2, 3], ordered=True)) == []

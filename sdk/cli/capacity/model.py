@@ -7,10 +7,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from tallymq._cluster.uneven_load import SHARDS_PER_NODE
+from tallymq._cluster.shard_advice import shards_for
 
 NODES_MAX = 32
-SHARDS_MIN = 4
 RATE_SHARE = 0.7
 """The part of the sustainable rate that a plan uses while one node is lost."""
 DISK_SHARE = 0.8
@@ -114,11 +113,6 @@ class Plan:
     network_out_bytes_per_s: int
     shard_rate: int
     """The most that a topic on one shard should get, which leaves its leader the same headroom as a node."""
-
-
-def shards_for(nodes: int) -> int:
-    """Return the shards of a cluster, with shard 0."""
-    return SHARDS_MIN if nodes <= 3 else SHARDS_PER_NODE * nodes + 1
 
 
 def replica_share(replicas: int, nodes: int) -> float:

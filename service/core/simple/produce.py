@@ -267,9 +267,9 @@ class Producer:
     def _favoured_queue(self, messages: Sequence[Message], topics: Mapping[str, TopicInfo]) -> int | None:
         """Return the queue for a call with one topic and no keys, if the cluster is large enough to favour one."""
         directory, shards = self._forwarding.directory, topics[messages[0].topic].queue_shards
-        if len(directory.connected_nodes()) <= FAVOUR_ABOVE_NODES:
-            return None
         if len(topics) > 1 or any(message.key for message in messages):
+            return None
+        if len(directory.connected_nodes()) <= FAVOUR_ABOVE_NODES:
             return None
         return favoured_queue(self._random.randrange(len(shards)), shards, directory.leader, directory.clock_ms())
 
