@@ -1,6 +1,8 @@
 """The code in the guides matches the examples, and every database adapter has a guide."""
 
+import ast
 import re
+import textwrap
 from pathlib import Path
 
 import pytest
@@ -35,7 +37,8 @@ def test_a_guide_shows_code_that_runs(page: Path) -> None:
     text = page.read_text(encoding="utf-8")
     code = [path.read_text(encoding="utf-8") for path in EXAMPLES]
     for block in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
-        assert any(block in each for each in code), block
+        ast.parse(block)  # A block neither begins indented nor lacks a body.
+        assert any(textwrap.indent(block, "    " * depth) in each for depth in range(3) for each in code), block
     for link in re.findall(r"\]\(([^)#]+)\)", text):
         assert (page.parent / link).exists(), link
 
