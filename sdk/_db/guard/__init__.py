@@ -20,8 +20,8 @@ The transaction has one of four states (`Status`), and never returns to an earli
 Invariants, unless the guard only watches (`Policy`):
 
 1. The application's changes commit together with the client's marker, outbox or inbox rows, or not at all.
-2. A statement that would commit becomes a checkpoint, or is refused before it is sent. Only a stored procedure of MySQL
-   can commit unseen, and the owner is told if one has run.
+2. A statement that would commit becomes a checkpoint, or is refused before it is sent. A stored procedure of MySQL can
+   commit unseen, and the owner is told if one has run. So can an alias of a driver's method that the routes missed.
 3. A refusal is final, even if the application catches it: in DOOMED and LOST, `settle` raises.
 4. In those states, and once the database reports that the transaction is over, only rollbacks and releases of
    savepoints are sent. Any other statement might commit by itself.
