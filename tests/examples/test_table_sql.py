@@ -9,11 +9,7 @@ import pytest
 from tallymq.databases import schema
 
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "table-sql.md"
-HEADINGS = {"postgresql": "PostgreSQL", "mysql": "MySQL and MariaDB", "sqlite": "SQLite"}
-
-
-def block_of(dialect: str) -> re.Pattern[str]:
-    return re.compile(f"(?<=## {HEADINGS[dialect]}\n```sql\n).*?(?=```)", re.DOTALL)
+BLOCK = re.compile("(?<=## PostgreSQL\n```sql\n).*?(?=```)", re.DOTALL)
 
 
 def laid_out(sql: str) -> str:
@@ -28,15 +24,22 @@ def tokens(sql: str) -> list[str]:
     return re.findall(r"'[^']*'|\w+|\S", sql)
 
 
-@pytest.mark.parametrize("dialect", HEADINGS)
+def sql_of_page(dialect: str) -> str:
+    """Return the page's block for PostgreSQL, or the script that it links for another database."""
+    text = PAGE.read_text("utf-8")
+    if dialect == "postgresql":
+        return BLOCK.search(text)[0]
+    script = PAGE.parent / re.search(rf"\]\((\S+/{dialect}\.sql)\)", text)[1]
+    return re.sub(r"--.*", "", script.read_text("utf-8"))
+
+
+@pytest.mark.parametrize("dialect", ["postgresql", "mysql", "sqlite"])
 def test_the_manual_shows_the_sql_of_the_sdk(dialect):
-    shown = block_of(dialect).search(PAGE.read_text("utf-8"))[0]
+    shown = sql_of_page(dialect)
     wanted = "".join(f"{sql};" for sql in schema.statements(dialect))
-    assert tokens(shown) == tokens(wanted), "run: python -m tests.examples.test_table_sql"
+    assert tokens(shown) == tokens(wanted), "run: make stubs && python -m tests.examples.test_table_sql"
 
 
 if __name__ == "__main__":
-    text = PAGE.read_text("utf-8")
-    for each in HEADINGS:
-        text = block_of(each).sub("".join(map(laid_out, schema.statements(each))), text, count=1)
-    PAGE.write_text(text, "utf-8")
+    block = "".join(map(laid_out, schema.statements("postgresql")))
+    PAGE.write_text(BLOCK.sub(block, PAGE.read_text("utf-8"), count=1), "utf-8")

@@ -183,11 +183,11 @@ def test_client_variables_are_ignored() -> None:
 
 
 def settings_table() -> str:
-    rows = ["| key | default | unit | allowed | environment | meaning |", "| --- | --- | --- | --- | --- | --- |"]
+    rows = ["| key | default | unit | allowed | meaning |", "| --- | --- | --- | --- | --- |"]
     for each in SETTINGS:
         default = str(each.default).lower() if each.kind == "flag" else each.default
-        shown, variable = f"`{default}`" if default != "" else "none", f"`TALLYMQ_{each.name.upper()}`"
-        rows.append(f"| `{each.name}` | {shown} | {each.unit} | {each.allowed} | {variable} | {each.meaning} |")
+        shown = f"`{default}`" if default != "" else "none"
+        rows.append(f"| `{each.name}` | {shown} | {each.unit} | {each.allowed} | {each.meaning} |")
     return "\n".join(rows)
 
 

@@ -161,8 +161,8 @@ def test_an_alert_about_a_stopped_group_says_that_retention_waits(name: str) -> 
 
 
 def test_the_manual_lists_every_alert() -> None:
-    page = (RULES.parents[2] / "docs/metrics.md").read_text(encoding="utf-8")
-    assert set(re.findall(r"^\| `(TallyMQ\w+)`", page, re.MULTILINE)) == set(rules())
+    manual = "".join(page.read_text(encoding="utf-8") for page in (RULES.parents[2] / "docs").rglob("*.md"))
+    assert set(re.findall(r"`(TallyMQ\w+)`", manual)) == set(rules())
 
 
 UP, DIES, VANISHES = ("1x40", "0x40"), ("1 1 0x38", "0 0 stale"), ("1 1 stale", "0 0 stale")

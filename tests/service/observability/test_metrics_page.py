@@ -15,7 +15,7 @@ PAGE = Path(__file__).resolve().parents[3] / "docs/metrics.md"
 def told() -> list[list[str]]:
     """Return the page's rows: name, type, unit, labels, meaning and action."""
     lines = PAGE.read_text(encoding="utf-8").splitlines()
-    rows = [line for line in lines if line.startswith("| `") and not line.startswith("| `TallyMQ")]  # Not the alerts.
+    rows = [line for line in lines if line.startswith("| `")]
     return [[cell.strip() for cell in line.strip("|").split("|")] for line in rows]
 
 
