@@ -5,7 +5,7 @@ import shutil
 from pathlib import Path
 
 from tests.compatibility.releases import export
-from tests.conftest import find_program
+from tests.support.needs import find_program
 from tests.support.toolchains import go
 
 HERE = Path(__file__).resolve().parent

@@ -12,8 +12,8 @@ from tempfile import TemporaryDirectory
 from benchmarks.measure import module
 from benchmarks.sink import TOPIC, usage
 from tallymq import Tally
-from tests.sdk.adapters import postgres_bank
 from tests.support.nodes import Cluster
+from tests.support.sdk.adapters import postgres_bank
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 

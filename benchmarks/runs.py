@@ -25,7 +25,7 @@ from benchmarks.transfers.banks import Banks
 from benchmarks.transfers.job import Job
 from benchmarks.works import SHARDS, Work
 from tallymq.load.offer import Offer
-from tests.conftest import missing_postgres
+from tests.support.needs import missing_postgres
 from tests.support.nodes import Cluster
 from tests.support.servers import Postgres
 

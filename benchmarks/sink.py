@@ -19,8 +19,8 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from tallymq import AsyncTally
-from tests.sdk.adapters import Bank, mariadb_bank, postgres_bank, sqlite_bank
 from tests.support.nodes import Cluster
+from tests.support.sdk.adapters import Bank, mariadb_bank, postgres_bank, sqlite_bank
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 

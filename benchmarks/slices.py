@@ -23,8 +23,7 @@ from pathlib import Path
 from benchmarks.latency import percentile
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.snapshot.shard_snapshots import Snapshots
-from tests.raftlog.node.test_three_nodes import Cluster, a_cluster
-from tests.raftlog.snapshot.test_three_nodes_snapshot import forget
+from tests.support.raftlog.hosts import Cluster, a_cluster, forget
 from tests.support.waiting import until
 
 LIMIT_MS = 5.0

@@ -1,144 +1,33 @@
-"""Rules for all tests: the three tiers, and when a test may be skipped.
+"""Rules for all tests: the three tiers, when a test may be skipped, and the fixtures of several folders.
 
 Unmarked tests run in `make test`, `long` ones in `make long` and `soak` ones in `make soak`. CI runs the first two.
 Only a `needs_...` mark may skip a test, and in CI (TALLYMQ_NO_SKIPS=1) a skipped test is a failure.
+A fixture imports what it needs when it runs, so that a run of a few tests starts quickly.
 """
 
-import functools
 import gc
-import importlib.util
 import os
 import random
-import shutil
+import secrets
 import signal
-import subprocess
+import sqlite3
 import tempfile
 import zlib
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.support import forks
-from tests.support.real_root import root_is_missing
+from tests.support.needs import missing
+from tests.support.seeds import SAMPLE_SEED
 
-# Debian keeps servers out of the PATH of ordinary users.
-SERVER_FOLDERS = ("/usr/sbin", "/usr/local/go/bin")
-ROOT = Path(__file__).resolve().parents[1]
-# Created by `make python314`, with what tests/sdk needs and the latest Django.
-PYTHON314 = ROOT / "build" / "python314" / "bin" / "python"
-# Created by `make oldest-drivers`. On PYTHONPATH it hides the drivers of .venv.
-OLDEST_DRIVERS = ROOT / "build" / "oldest-drivers"
-# Created by `make agents`. In .venv, their pytest plugins would slow down every run.
-AGENTS_FOLDER = ROOT / "build" / "agents"
-RELEASES = ("f879a525", "8beba8fb", "bcb76b45", "38abd7c9", "58f98589", "dcf80cd9")
-FIRST_RELEASE, LATEST_RELEASE = RELEASES[0], RELEASES[-1]
+pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("cli", "raftlog", "sdk", "service", "txn")))
+
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
-SAMPLE_SEED = os.environ.get("SAMPLE_SEED", "0")
-
-
-def find_program(name: str) -> str | None:
-    """Return the path of a program, or None if it is not installed."""
-    path = os.pathsep.join((os.environ.get("PATH", os.defpath), *SERVER_FOLDERS))
-    return shutil.which(name, path=path)
-
-
-def missing_program(name: str) -> str | None:
-    """Return the reason to skip a test that needs this program, or None if it is installed."""
-    return None if find_program(name) else f"needs {name}"
-
-
-def missing_tun() -> str | None:
-    """Check for the TUN device, which a container may lack or forbid."""
-    try:
-        os.close(os.open("/dev/net/tun", os.O_RDWR))
-    except OSError:
-        return "needs /dev/net/tun"
-    return None
-
-
-def missing_postgres() -> str | None:
-    """Check for PostgreSQL, which Debian installs in a versioned folder."""
-    found = any(Path("/usr/lib/postgresql").glob("*/bin/initdb")) or find_program("initdb")
-    return None if found else "needs PostgreSQL"
-
-
-def missing_go() -> str | None:
-    """Check for a Go that accepts the library's go.mod. Go 1.21 and later download the required version."""
-    go = find_program("go")
-    if go is None:
-        return "needs go"
-    library = ROOT / "clients" / "go"
-    ran = subprocess.run([go, "list", "-m"], cwd=library, capture_output=True, text=True, timeout=600, check=False)
-    return None if ran.returncode == 0 else f"needs a Go that takes clients/go/go.mod: {ran.stderr.strip()!r}"
-
-
-def missing_rclone() -> str | None:
-    """Check for an rclone that serves S3, which Debian 12's does not."""
-    rclone = shutil.which("rclone")
-    found = rclone and b" s3 " in subprocess.run([rclone, "serve", "--help"], capture_output=True, check=False).stdout
-    return None if found else "needs rclone 1.65 or later"
-
-
-def missing_fork() -> str | None:
-    """Check for os.fork."""
-    return None if hasattr(os, "fork") else "needs an operating system that forks"
-
-
-def missing_release() -> str | None:
-    """Check for the released commits, which a shallow clone or a source archive lacks."""
-    git = find_program("git")
-    command = [git, "show", "--no-patch", *RELEASES, "--"]
-    found = git and subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode == 0
-    return None if found else f"needs the commits {', '.join(RELEASES)} in the git history"
-
-
-# The only marks that may skip a test. pyproject.toml registers each.
-NEEDS: Mapping[str, Callable[[], str | None]] = {
-    "needs_postgres": missing_postgres,
-    "needs_mariadb": lambda: missing_program("mariadbd"),
-    "needs_mysql": lambda: None if (ROOT / "build/mysql/bin/mysqld").exists() else "needs `make soak PARTS=mysql`",
-    "needs_eatmydata": lambda: missing_program("eatmydata"),
-    "needs_buf": lambda: missing_program("buf") or missing_program("protoc"),
-    "needs_go": missing_go,
-    "needs_node": lambda: missing_program("node"),
-    "needs_npm": lambda: missing_program("npm"),
-    "needs_java": lambda: missing_program("javac") or missing_program("mvn"),
-    "needs_haproxy": lambda: missing_program("haproxy"),
-    "needs_nginx": lambda: missing_program("nginx"),
-    "needs_rclone": missing_rclone,
-    "needs_nft": lambda: missing_program("nft"),
-    "needs_tun": missing_tun,
-    "needs_mosquitto": lambda: missing_program("mosquitto_pub"),
-    "needs_strace": lambda: missing_program("strace"),
-    "needs_valgrind": lambda: missing_program("valgrind"),
-    "needs_faketime": lambda: missing_program("faketime"),
-    "needs_systemd": lambda: missing_program("systemd-analyze"),
-    "needs_bubblewrap": lambda: missing_program("bwrap"),
-    "needs_compose": lambda: missing_program("docker-compose"),
-    "needs_actionlint": lambda: missing_program("actionlint"),
-    "needs_helm": lambda: missing_program("helm"),
-    "needs_pgbouncer": lambda: missing_program("pgbouncer"),
-    "needs_chromium": lambda: missing_program("chromium"),
-    "needs_curl": lambda: missing_program("curl") or missing_program("jq"),
-    "needs_promtool": lambda: missing_program("promtool"),
-    "needs_mysqlclient": lambda: None if importlib.util.find_spec("MySQLdb") else "needs `make mysqlclient`",
-    "needs_python314": lambda: None if PYTHON314.exists() else "needs `make python314`",
-    "needs_oldest_drivers": lambda: None if OLDEST_DRIVERS.exists() else "needs `make oldest-drivers`",
-    "needs_agents": lambda: None if AGENTS_FOLDER.exists() else "needs `make agents`",
-    "needs_release": missing_release,
-    "needs_root": root_is_missing,
-    "needs_fork": missing_fork,
-}
 # A test with one of these needs is `long` without saying so: starting or compiling what it needs takes seconds.
 SLOW_NEEDS = frozenset({"needs_postgres", "needs_mariadb", "needs_go", "needs_npm", "needs_java", "needs_root"})
-
-
-@functools.cache
-def missing(mark: str) -> str | None:
-    """Return the reason to skip the tests with this `needs_...` mark, or None."""
-    return NEEDS[mark]()
 
 
 def hide_contexts(config: pytest.Config) -> None:
@@ -175,21 +64,6 @@ def pytest_pycollect_makemodule(module_path: Path) -> None:
             "tallymq", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
         )
         settings.load_profile("tallymq")
-
-
-@pytest.fixture
-def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
-    """Collect the garbage of earlier tests first: asyncio logs an error when it destroys a task that they abandoned."""
-    gc.collect()
-    return caplog
-
-
-@pytest.fixture
-def without_collector() -> Iterator[None]:
-    """Start no automatic garbage collection, as in an idle program that allocates too little for one."""
-    gc.disable()
-    yield
-    gc.enable()
 
 
 def no_skips() -> bool:
@@ -271,3 +145,152 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
             f"{collector.nodeid} was skipped, and only a needs_... mark may skip a test: {report.longrepr}"
         )
     return report
+
+
+@pytest.fixture
+def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
+    """Collect the garbage of earlier tests first: asyncio logs an error when it destroys a task that they abandoned."""
+    gc.collect()
+    return caplog
+
+
+@pytest.fixture
+def without_collector() -> Iterator[None]:
+    """Start no automatic garbage collection, as in an idle program that allocates too little for one."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.fixture
+def clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Remove the variables that configure TallyMQ."""
+    for name in [name for name in os.environ if name.startswith("TALLYMQ_") and name != "TALLYMQ_NO_SKIPS"]:
+        monkeypatch.delenv(name)
+
+
+@pytest.fixture
+def bare(capfd):
+    """Runs the CLI with exactly the given arguments."""
+    from tallymq.cli import main
+    from tests.support.cli.outcome import Outcome
+
+    def run(*words: str) -> Outcome:
+        capfd.readouterr()
+        with pytest.raises(SystemExit) as left:
+            main(words)
+        captured = capfd.readouterr()
+        code = left.value.code
+        return Outcome(code if isinstance(code, int) else 1, captured.out, captured.err)
+
+    return run
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """One node with the default settings."""
+    from tests.support.nodes import Cluster
+
+    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
+        made.start()
+        yield made
+
+
+@pytest.fixture
+def topic(cluster):
+    """A topic of four queues that no other test uses."""
+    name = f"t-{secrets.token_hex(6)}"
+    cluster.create_topic(name)
+    return name
+
+
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory):
+    """A certificate authority that the nodes of a test trust."""
+    from tests.support.certificates import Authority
+
+    return Authority(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture(scope="module")
+def stranger(tmp_path_factory):
+    """A certificate authority that they do not trust."""
+    from tests.support.certificates import Authority
+
+    return Authority(tmp_path_factory.mktemp("strangers"))
+
+
+@pytest.fixture(scope="module")
+def browser():
+    from tests.console.browser import chromium
+
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    """One PostgreSQL server per test file."""
+    from tests.support.servers import Postgres
+
+    with Postgres() as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def mariadb():
+    """One MariaDB server per test file, or MySQL in its place."""
+    from tests.support.servers import MariaDb, MySql
+
+    with MySql() if os.environ.get("TEST_ON_MYSQL") else MariaDb() as server:
+        yield server
+
+
+@pytest.fixture
+def bank(tmp_path):
+    """Return a factory of databases with the SDK's tables and one account with a balance of 1,000."""
+    from tallymq.databases.schema import statements
+
+    def make(name: str) -> Path:
+        path = tmp_path / f"{name}.db"
+        with sqlite3.connect(path) as connection:
+            connection.execute("PRAGMA journal_mode=WAL")
+            for sql in statements("sqlite"):
+                connection.execute(sql)
+            connection.execute("CREATE TABLE account (id TEXT PRIMARY KEY, balance INTEGER NOT NULL)")
+            connection.execute("INSERT INTO account VALUES ('it', 1000)")
+        connection.close()
+        return path
+
+    return make
+
+
+@pytest.fixture
+def path(bank):
+    """Li Lei's bank."""
+    return bank("lilei")
+
+
+@pytest.fixture
+def db(request, tmp_path):
+    """A database with the tables of the client and the relay. `every_dialect` runs a test on all three."""
+    from tests.support.sdk.relay import make_db
+
+    return make_db(request, tmp_path)
+
+
+@pytest.fixture
+def copies(request, db, tmp_path):
+    """Backs up `db`, and restores it under other names."""
+    from tests.support.sdk.backups import Copies
+
+    return Copies(request, db, tmp_path)
+
+
+@pytest.fixture(scope="module")
+def sink_databases(tmp_path_factory):
+    """Return a function that returns a product's database, with defaults that would mislead a sink."""
+    from tests.support.sdk.sink import misleading_databases
+
+    with misleading_databases(tmp_path_factory) as database:
+        yield database

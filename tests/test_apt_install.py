@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import ROOT
+from tests.support.paths import ROOT
 
 DENIED = 101
 CALLS = [f"{DENIED} update -qq", f"{DENIED} install -y -qq --no-install-recommends jq curl"]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import ROOT
+from tests.support.paths import ROOT
 
 NEEDS = "needs Python 3.11 to 3.14, not free-threaded"
 VERSION_3_10 = "sys.version_info = (3, 10)"

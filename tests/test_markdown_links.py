@@ -4,20 +4,9 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.test_tidy import PAGES, faults
+from tests.support.project_files import PAGES, anchors, faults, prose
 
-CODE_BLOCK = re.compile(r"^```.*?^```", re.MULTILINE | re.DOTALL)
 RELATIVE_LINK = re.compile(r"\]\((?!\w+:)([^)\s#]*)#?([^)\s]*)\)")
-
-
-def prose(page: Path) -> str:
-    return CODE_BLOCK.sub("", page.read_text(encoding="utf-8"))
-
-
-def anchors(page: Path) -> set[str]:
-    """Return the anchors of a page's headings: lower case, without punctuation, with hyphens for spaces."""
-    headings = re.findall(r"^#+ (.*)", prose(page), re.MULTILINE)
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def broken_links(page: Path) -> Iterator[str]:

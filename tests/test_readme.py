@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.conftest import balance
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import balance
 from tests.support.waiting import wait_for
 
 ROOT = Path(__file__).resolve().parents[1]

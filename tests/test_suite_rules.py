@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import NEEDS
+from tests.support.needs import NEEDS
 from tests.support.tables import for_each
 
 HERE = Path(__file__).resolve().parent

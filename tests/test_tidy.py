@@ -11,25 +11,15 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = ("proto", "raftlog", "sdk", "service", "txn")
-OTHERS = ("tests", "examples", "benchmarks")
+from tests.support.paths import ROOT
+from tests.support.project_files import OTHERS, PACKAGES, PAGES, TEXTS, faults, files
+
 FUNCTION_LINES_MAX = 70
 TEXT_COLUMNS_MAX = 120
-GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
-BUILT = {"__pycache__", "dist", "generated", "node_modules", "tallymqv1", "target"}
+TEST_MODULE = re.compile(r"(tests(\.\w+)*\.)?(test_\w+|conftest)\b")
 # The literals are split so that this file does not match the pattern.
 UNFINISHED = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X|HA" r"CK)\b|NotImplemented" r"Error")
 MACHINE_PATHS = re.compile(r"(?<![\w.<])/(work|home/\w+|root|Users/\w+)/")
-DOCUMENTS = (".md", ".py", ".toml", ".proto", ".go", ".txt", ".sh", ".service", ".sql", ".json", ".java", ".js", ".ts")
-
-
-def files(*folders: str, suffixes: tuple[str, ...] = (".py",)) -> Iterator[Path]:
-    """Return the project's files under these folders, except generated ones."""
-    for folder in folders:
-        for path in sorted((ROOT / folder).rglob("*")):
-            if path.suffix in suffixes and BUILT.isdisjoint(path.parts) and not GENERATED.search(path.name):
-                yield path
 
 
 @cache
@@ -64,11 +54,6 @@ def syntax_trees() -> Iterator[None]:
     gc.enable()
 
 
-def faults(paths: Iterable[Path], rule: Callable[[Path], Iterator[str]]) -> list[str]:
-    """Return a rule's violations in all these files. There are too many files for one test each."""
-    return [f"{path.relative_to(ROOT)}: {fault}" for path in paths for fault in rule(path)]
-
-
 def functions(module: ast.Module) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
     for node in statements(module):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
@@ -90,11 +75,6 @@ def dotted(node: ast.expr) -> str:
 PYTHON = tuple(files(*PACKAGES, *OTHERS))
 SHIPPED = tuple(files(*PACKAGES))
 TESTS = tuple(path for path in files("tests") if path.name.startswith("test_"))
-TEXTS = (
-    *files(*PACKAGES, *OTHERS, "docs", suffixes=DOCUMENTS),
-    *(path for path in (*ROOT.glob(".ci/*"), *ROOT.glob("*.md"), ROOT / "Makefile", *ROOT.glob("*.toml"))),
-)
-PAGES = tuple(path for path in TEXTS if path.suffix == ".md")
 PICKLES = {"pickle", "marshal", "shelve", "dill"}
 
 
@@ -123,6 +103,18 @@ def wrongly_imported(path: Path) -> Iterator[str]:
 
 def test_imports_are_absolute_and_by_one_name() -> None:
     assert faults(PYTHON, wrongly_imported) == []
+
+
+def importing_from_a_test(path: Path) -> Iterator[str]:
+    for node in statements(tree(path)):
+        if isinstance(node, ast.Import | ast.ImportFrom):
+            package = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
+            if any(TEST_MODULE.match(package + alias.name) for alias in node.names):
+                yield f"line {node.lineno}: move a helper to tests/support, and a fixture to a conftest.py"
+
+
+def test_nothing_is_imported_from_a_test_module_or_a_conftest() -> None:
+    assert faults(PYTHON, importing_from_a_test) == []
 
 
 def running_text(path: Path) -> Iterator[str]:
@@ -228,6 +220,9 @@ def test_a_linter_is_silenced_by_name_and_with_a_reason() -> None:
         (sprawling, "def f():\n" + "    pass\n" * FUNCTION_LINES_MAX),
         (wrongly_imported, "from . import x"),
         (wrongly_imported, "import txn.keys"),
+        (importing_from_a_test, "from tests.sdk.test_client import spend"),
+        (importing_from_a_test, "from tests.sdk import conftest"),
+        (importing_from_a_test, "def f():\n    import tests.conftest"),
         (running_text, "import pickle"),
         (running_text, "eval_('1')".replace("_", "")),
         (running_text, "run('ls', shell=True)"),

@@ -18,9 +18,10 @@ from pathlib import Path
 import psutil
 
 from benchmarks.celery.tasks import sender
-from tests.conftest import ROOT, find_program
 from tests.sdk.celery.workers import WAIT_S, Processes
+from tests.support.needs import find_program
 from tests.support.nodes import Cluster
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.programs import listening
 from tests.support.waiting import wait_for

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import FIRST_RELEASE
+from tests.support.releases import FIRST_RELEASE
 from tests.support.toolchains import go
 
 ROOT = Path(__file__).resolve().parents[2]

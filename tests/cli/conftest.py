@@ -2,52 +2,18 @@
 
 from __future__ import annotations
 
-import io
-import json
-import os
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Iterator
 
 import pytest
 
-from tallymq.cli import main
 from tests.cli.canned import Canned, canned_server
-
-
-class Terminal(io.StringIO):
-    """A stream that claims to be a terminal, for input or output."""
-
-    def isatty(self) -> bool:
-        return True
-
-
-@dataclass
-class Outcome:
-    """The result of a command line."""
-
-    code: int
-    out: str
-    err: str
-
-    @property
-    def data(self) -> Any:
-        return json.loads(self.out)
-
-    @property
-    def error(self) -> Any:
-        """Return the machine-readable error: the last line of stderr that holds one."""
-        found = [json.loads(line) for line in self.err.splitlines() if line.startswith('{"error"')]
-        return found[-1]["error"]
-
-
-Tallymq = Callable[..., Outcome]
+from tests.support.cli.outcome import Tallymq
+from tests.support.nodes import Cluster
 
 
 @pytest.fixture(autouse=True)
-def _clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in [name for name in os.environ if name.startswith("TALLYMQ_") and name != "TALLYMQ_NO_SKIPS"]:
-        monkeypatch.delenv(name)
+def _clean_environment(clean_environment: None) -> None:
+    """No variable of the developer's shell reaches a command."""
 
 
 @pytest.fixture
@@ -57,21 +23,18 @@ def server() -> Iterator[Canned]:
 
 
 @pytest.fixture
-def bare(capfd: pytest.CaptureFixture[str]) -> Tallymq:
-    """Runs the CLI with exactly the given arguments."""
-
-    def run(*words: str) -> Outcome:
-        capfd.readouterr()
-        with pytest.raises(SystemExit) as left:
-            main(words)
-        captured = capfd.readouterr()
-        code = left.value.code
-        return Outcome(code if isinstance(code, int) else 1, captured.out, captured.err)
-
-    return run
-
-
-@pytest.fixture
 def tallymq(bare: Tallymq, server: Canned) -> Tallymq:
     """Runs the program against the canned server."""
     return lambda *words: bare("--server", server.address, *words)
+
+
+@pytest.fixture
+def node(bare: Tallymq, cluster: Cluster) -> Tallymq:
+    """Runs the CLI against the real node, with JSON output."""
+    return lambda *words: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
+
+
+@pytest.fixture
+def other() -> Iterator[Canned]:
+    with canned_server() as canned:
+        yield canned

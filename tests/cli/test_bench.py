@@ -4,7 +4,6 @@ import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
@@ -16,28 +15,15 @@ from tallymq.cli.command import Run
 from tallymq.load.offer import GROUP
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
-from tests.cli.conftest import Outcome, Tallymq
 from tests.cli.started import started
 from tests.support.calls import calls_of
+from tests.support.cli.outcome import Outcome, Tallymq
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long
 
 BRIEFLY = ("--duration", "1s", "--warm-up", "0s", "--size", "100")
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
-        made.start()
-        yield made
-
-
-@pytest.fixture
-def node(bare: Tallymq, cluster: Cluster) -> Tallymq:
-    """Runs the CLI against the real node, with JSON output."""
-    return lambda *words: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
 
 
 def topics(node: Tallymq) -> list[str]:

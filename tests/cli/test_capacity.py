@@ -20,7 +20,7 @@ from tallymq.proto import admin_pb2 as admin
 from tallymq.raftlog.membership import NODES_MAX
 from tallymq.service.server.local_cluster import SHARDS_EACH
 from tests.cli.canned import Refuse
-from tests.cli.test_health import well
+from tests.support.cli.answers import well
 from tests.support.ports import free_port
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "capacity.md"

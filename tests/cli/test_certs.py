@@ -14,7 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from tallymq.proto import admin_pb2 as admin
 from tests.cli.canned import canned_server
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 
 
 def contents(directory: Path) -> dict[str, bytes]:

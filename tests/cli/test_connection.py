@@ -8,16 +8,10 @@ import pytest
 
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
-from tests.cli.canned import Bare, Canned, Garbled, Hang, Refuse, canned_server
-from tests.cli.conftest import Tallymq
+from tests.cli.canned import Bare, Canned, Garbled, Hang, Refuse
+from tests.support.cli.outcome import Tallymq
 
 CREATED = admin.CreateTopicReply(topic=replies.topic())
-
-
-@pytest.fixture
-def other() -> Iterator[Canned]:
-    with canned_server() as canned:
-        yield canned
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from tallymq.cli.command import complete_context
 from tallymq.cli.context_file import Context, contexts_path, editing_contexts, read_contexts
 from tallymq.proto import admin_pb2 as admin
 from tests.cli.canned import Canned, canned_server
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 
 
 @pytest.fixture

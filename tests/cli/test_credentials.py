@@ -11,7 +11,7 @@ from tallymq.cli.exits import Exit
 from tallymq.proto import admin_pb2
 from tests.cli.canned import Refuse, canned_server
 from tests.service.core.identity.support import Users
-from tests.service.running import running
+from tests.support.service.running import running
 from tests.support.tcp_proxy import serve_name
 
 KEY = f"TMQ{'A' * 16}:{'5ec2e7' * 10}"

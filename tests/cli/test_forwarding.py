@@ -10,7 +10,7 @@ import pytest
 from tallymq._transport import fallback
 from tallymq.proto import admin_pb2 as admin
 from tests.cli.canned import Canned, Late, canned_server
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 from tests.support.gateways import running_gateways
 from tests.support.hidden import Hidden, hidden_cluster
 from tests.support.waiting import wait_for

@@ -8,55 +8,27 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tallymq._cluster.health import CHECKS, Health, examine
+from tallymq._cluster.health import CHECKS, examine
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.admin._nodes import _merge_answers
 from tallymq.admin.cluster import health_of
 from tallymq.cli.cluster import health_item
 from tallymq.proto import admin_pb2 as admin
 from tallymq.raftlog.raft.rejoin import LOST
-
-NOW_MS = 1_795_365_296_123
-DAY_MS = 86_400_000
-NAMES = ("n1", "n2", "n3")
-
-
-def shard(number: int, node: str) -> admin.ShardReport:
-    status = admin.ShardStatus(
-        shard=number, leader="n1", term=4, majority_index=5_000, applied_index=5_000, last_index=5_000, health="ok"
-    )
-    made = admin.ShardReport(status=status, leads=node == "n1", voters=NAMES, time_ms=NOW_MS)
-    if node == "n1":
-        made.peers.add(node="n2", connected=True, synced_index=5_000)
-        made.peers.add(node="n3", connected=True, synced_index=5_000)
-    return made
-
-
-def answer(node: str) -> Answer:
-    report = admin.NodeReport(
-        version="1.0",
-        time_ms=NOW_MS,
-        free_bytes=10 << 30,
-        free_bytes_min=1 << 30,
-        connected_nodes=[name for name in NAMES if name != node],
-        certificates=[admin.CertificateStatus(shown_to="peers", end_time_ms=NOW_MS + 15 * DAY_MS)],
-    )
-    nodes = [admin.NodeStatus(node=name, client_address=f"{name}:7070") for name in NAMES]
-    return Answer(node, f"{node}:7070", "", "tally", report, nodes, [shard(0, node), shard(1, node)], 10.0, 2.0)
-
-
-def well() -> Survey:
-    answers = [answer(name) for name in NAMES]
-    return Survey("tally", answers, [], {status.node: status for status in answers[0].nodes})
-
-
-def silence(whole: Survey, name: str) -> None:
-    place = NAMES.index(name)
-    whole.answers[place] = Answer(name, f"{name}:7070", silent="connection refused")
-
-
-def found(health: Health) -> list[tuple[str, str, str]]:
-    return [(finding.check, finding.severity, finding.subject) for finding in health.findings]
+from tests.support.cli.answers import (
+    DAY_MS,
+    NAMES,
+    NOW_MS,
+    behind,
+    found,
+    no_leader,
+    node_answer,
+    shard,
+    sick,
+    silence,
+    stranger,
+    well,
+)
 
 
 def test_a_healthy_cluster_has_no_problems() -> None:
@@ -83,18 +55,8 @@ def test_shards_are_not_rescanned_for_each_of_thousands_of_shards() -> None:
     assert all(each.shards.times < 100 for each in whole.answers if isinstance(each.shards, Counted))
 
 
-def no_leader(whole: Survey) -> None:
-    for each in whole.answers:
-        each.shards[1].leads = False
-        each.shards[1].status.leader = ""
-
-
 def other_leader(whole: Survey) -> None:
     whole.answers[1].shards[1].status.leader = "n3"
-
-
-def sick(whole: Survey) -> None:
-    whole.answers[2].shards[0].status.health = "the log is damaged"
 
 
 def test_a_leaderless_shard_with_a_damaged_replica_is_said_to_wait_for_an_intact_one() -> None:
@@ -144,11 +106,6 @@ def test_a_silent_node_is_to_be_started_before_a_recovery(damaged: tuple[str, ..
     assert quorum[0].action.startswith(advice)
 
 
-def behind(whole: Survey) -> None:
-    for each in whole.answers[0].shards:
-        each.peers[1].behind_entries = 1_001
-
-
 def unapplied(whole: Survey) -> None:
     whole.answers[0].shards[1].status.applied_index = 3_000
 
@@ -184,10 +141,6 @@ def clocks(whole: Survey) -> None:
 
 def ending(whole: Survey) -> None:
     whole.answers[0].report.certificates[0].end_time_ms = NOW_MS + 14 * DAY_MS - 1
-
-
-def stranger(whole: Survey) -> None:
-    whole.foreign.append(Answer("n1", "elsewhere:7070", cluster="other"))
 
 
 def disagreeing(whole: Survey) -> None:
@@ -421,7 +374,7 @@ def test_shards_without_a_reachable_replica_are_counted() -> None:
 
 
 def test_a_node_alone_is_a_notice_not_a_problem() -> None:
-    alone = answer("n1")
+    alone = node_answer("n1")
     alone.nodes = alone.nodes[:1]
     del alone.report.connected_nodes[:]
     for each in alone.shards:
@@ -468,7 +421,7 @@ def test_nodes_in_different_zones_or_without_one_raise_no_notice() -> None:
 
 
 def test_a_node_that_was_removed_and_still_runs_is_named_and_not_believed() -> None:
-    stays, gone = answer("n1"), answer("n4")
+    stays, gone = node_answer("n1"), node_answer("n4")
     gone.report.removed = True
     gone.nodes = gone.nodes[:1]
     whole = asyncio.run(_merge_answers({each.address: each for each in (gone, stays)}))
@@ -487,7 +440,7 @@ def test_no_dns_lookup_is_made_if_all_nodes_are_known_by_name(monkeypatch: pytes
     looked_up: list[object] = []
     monkeypatch.setattr(socket, "getaddrinfo", lambda *asked, **_options: looked_up.append(asked) or [])
     silent = Answer("", "n3:7070", silent="connection refused")
-    whole = asyncio.run(_merge_answers({each.address: each for each in (answer("n1"), answer("n2"), silent)}))
+    whole = asyncio.run(_merge_answers({each.address: each for each in (node_answer("n1"), node_answer("n2"), silent)}))
     assert [(each.node, each.silent) for each in whole.answers] == [
         ("n1", ""),
         ("n2", ""),

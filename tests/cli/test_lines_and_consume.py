@@ -7,7 +7,7 @@ import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import grpc
@@ -16,21 +16,14 @@ import pytest
 from tallymq.cli.failure import Failure
 from tallymq.cli.publish import BATCH_BYTES_MAX, read_lines
 from tests.cli.canned import Bare, Canned, Refuse
-from tests.cli.conftest import Outcome, Tallymq
 from tests.cli.started import started
-from tests.cli.test_message import STORED, route
+from tests.support.cli.answers import STORED, route
+from tests.support.cli.outcome import Outcome, Tallymq
 from tests.support.nodes import Cluster
 
 pytestmark = pytest.mark.long
 
 Publish = Callable[..., Outcome]
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
-        made.start()
-        yield made
 
 
 @pytest.fixture

@@ -12,16 +12,8 @@ from tallymq.proto import admin_pb2 as admin
 from tallymq.proto import messaging_pb2 as messaging
 from tests.cli import replies
 from tests.cli.canned import Canned, Refuse
-from tests.cli.conftest import Tallymq
-
-IDENTITY = messaging.FrameIdentity(instance=0x5FCA32B1908D4A7E, sequence=7)
-STORED = messaging.PublishReply(
-    identity=IDENTITY, batches=[messaging.StoredBatch(queue=1, first_offset=41, visible_count=1)]
-)
-
-
-def route(queues: int) -> messaging.RouteReply:
-    return messaging.RouteReply(topics=[messaging.RouteTopic(topic="transfers", queue_shards=[0] * queues)])
+from tests.support.cli.answers import IDENTITY, STORED, route
+from tests.support.cli.outcome import Tallymq
 
 
 def sent(server: Canned) -> messaging.Record:

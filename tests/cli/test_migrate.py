@@ -15,7 +15,7 @@ from sqlalchemy import Engine
 from tallymq.cli.exits import Exit
 from tallymq.databases.alembic import include_object
 from tallymq.databases.schema import statements, table_names
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 from tests.support.servers import MariaDb, Postgres
 
 ENVIRONMENT = """

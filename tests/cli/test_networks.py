@@ -10,7 +10,7 @@ from tallymq._transport.dial import split_address
 from tallymq.cli.command import Run
 from tallymq.proto import admin_pb2 as admin
 from tests.cli.canned import Canned, Refuse, canned_server
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 from tests.support.ports import free_port
 from tests.support.tcp_proxy import TcpProxy, serve_name
 

@@ -8,8 +8,8 @@ import pytest
 
 from tallymq._cluster.health import CHECKS
 from tallymq.cli.shard import copy_items, shard_item
-from tests.cli.conftest import Outcome, Tallymq
-from tests.cli.test_health import well
+from tests.support.cli.answers import well
+from tests.support.cli.outcome import Outcome, Tallymq
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.waiting import wait_for

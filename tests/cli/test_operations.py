@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
@@ -17,8 +16,8 @@ from tallymq._cluster.progress import Picture, Speed, line_of
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
-from tests.cli.canned import Canned, Refuse, canned_server
-from tests.cli.conftest import Tallymq, Terminal
+from tests.cli.canned import Canned, Refuse
+from tests.support.cli.outcome import Tallymq, Terminal
 
 NUMBER = 4_711
 TOKEN = "tallymq1.node-4.secret.-"
@@ -294,12 +293,6 @@ def test_operations_are_listed_and_shown(tallymq: Tallymq, server: Canned) -> No
 def test_cancelling_prints_the_current_state(tallymq: Tallymq) -> None:
     cancelled = tallymq("operation", "cancel", str(NUMBER), "--yes", "-o", "json")
     assert (cancelled.code, cancelled.data["operation"]["stage"], cancelled.data["steps"]) == (0, "cancelled", [])
-
-
-@pytest.fixture
-def other() -> Iterator[Canned]:
-    with canned_server() as canned:
-        yield canned
 
 
 def test_the_death_of_the_node_it_talked_to_is_survived(bare: Tallymq, server: Canned, other: Canned) -> None:

@@ -13,7 +13,7 @@ from tallymq.cli.program import root
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Canned
-from tests.cli.conftest import Tallymq, Terminal
+from tests.support.cli.outcome import Tallymq, Terminal
 
 DOCUMENT = Path(__file__).resolve().parents[2] / "docs" / "cli.md"
 COLUMNS = (Column("NAME", "name"), Column("COUNT", "count", right=True))

@@ -19,7 +19,7 @@ from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import CLIENT, REFUSALS
 from tests.cli import replies
 from tests.cli.canned import Canned, Hang
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 
 PROGRAM = (sys.executable, "-P", "-m", "tallymq.cli")
 DEADLINE_S = 60

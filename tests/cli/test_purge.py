@@ -5,7 +5,7 @@ import pytest
 from tallymq.cli.exits import Exit
 from tallymq.proto import admin_pb2 as admin
 from tests.cli.canned import Refuse
-from tests.cli.conftest import Terminal
+from tests.support.cli.outcome import Terminal
 
 COUNTS = (
     admin.PurgeTopicReply(messages=5, groups=[{"group": "billing", "messages": 2}], start=b"first"),

@@ -14,26 +14,13 @@ import pytest
 from tallymq import Tally
 from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
-from tests.cli.conftest import Outcome, Tallymq
 from tests.cli.started import started
+from tests.support.cli.outcome import Outcome, Tallymq
 from tests.support.nodes import Cluster
 
 pytestmark = pytest.mark.long
 
 GROUP = "bank"
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
-        made.start()
-        yield made
-
-
-@pytest.fixture
-def node(bare: Tallymq, cluster: Cluster) -> Tallymq:
-    """Runs the CLI against the real node, with JSON output."""
-    return lambda *words: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import pytest
 from tallymq._cluster.health import examine
 from tallymq._cluster.stopping import obstacles
 from tallymq._cluster.survey import Answer
-from tests.cli.test_health import NOW_MS, behind, found, no_leader, sick, silence, stranger, well
+from tests.support.cli.answers import NOW_MS, behind, found, no_leader, sick, silence, stranger, well
 
 
 def with_disks(syncs=1):

@@ -5,7 +5,7 @@ import pytest
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Canned, Refuse
-from tests.cli.conftest import Tallymq
+from tests.support.cli.outcome import Tallymq
 
 TOPIC_JSON = {
     "name": "transfers",

@@ -8,7 +8,7 @@ from tallymq.cli.exits import Exit
 from tallymq.proto import admin_pb2 as admin
 from tests.cli import replies
 from tests.cli.canned import Refuse
-from tests.cli.conftest import Terminal
+from tests.support.cli.outcome import Terminal
 from tests.support.nodes import Cluster
 
 ROLLBACK = ("transaction", "rollback", "--reason", "retired")

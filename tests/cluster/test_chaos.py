@@ -17,8 +17,8 @@ import pytest
 from tests.cluster.field import KINDS
 from tests.cluster.load import ROOT
 from tests.cluster.nemeses import NEMESES
-from tests.conftest import SAMPLE_SEED
 from tests.support.filesystem import BALLAST, LoopFileSystem, cut_power_together
+from tests.support.seeds import SAMPLE_SEED
 from tests.support.waiting import wait_for
 
 pytestmark = [

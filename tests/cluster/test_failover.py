@@ -9,8 +9,8 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq.proto import FORWARD_KEY, admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
-from tests.service.running import SECONDS, batch, bodies
 from tests.support.nodes import Cluster, Node
+from tests.support.service.running import SECONDS, batch, bodies
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

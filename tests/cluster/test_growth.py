@@ -17,10 +17,10 @@ from tallymq import Tally
 from tallymq.cli.authority import Authority
 from tallymq.cli.program import main
 from tests.compatibility.releases import export, python_environment
-from tests.conftest import FIRST_RELEASE
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster, configuration
 from tests.support.operating import END_S, TOPIC, Joining, Operated, operating
+from tests.support.releases import FIRST_RELEASE
 from tests.support.waiting import wait_for
 
 RUNBOOK = (Path(__file__).parents[2] / "docs" / "runbooks" / "growth.md").read_text(encoding="utf-8")

@@ -13,11 +13,12 @@ import pytest
 
 from tallymq import Refused, Tally
 from tests.compatibility.releases import export, python_environment
-from tests.conftest import FIRST_RELEASE, ROOT
 from tests.support.gateways import running_gateways
 from tests.support.machine import typed
 from tests.support.nodes import Cluster
 from tests.support.operating import END_S, TOPIC, operating
+from tests.support.paths import ROOT
+from tests.support.releases import FIRST_RELEASE
 from tests.support.waiting import wait_for
 from tests.workloads.publishing import browse_all
 

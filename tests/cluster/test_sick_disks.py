@@ -7,8 +7,8 @@ import pytest
 
 from tallymq import Tally
 from tests.compatibility.releases import export
-from tests.conftest import RELEASES
 from tests.support.nodes import Cluster
+from tests.support.releases import RELEASES
 from tests.support.sick_disks import HUNG_S, syncs_delayed, wait_for_writes
 from tests.support.waiting import wait_for
 

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import FIRST_RELEASE, RELEASES, ROOT
+from tests.support.paths import ROOT
+from tests.support.releases import FIRST_RELEASE, RELEASES
 
 RECORDINGS = Path(__file__).parent / "recordings"
 PROGRAM_S = 300

@@ -43,7 +43,7 @@ def _schemas(arguments: object, result: object) -> dict:
 
 def environment(folder: Path) -> dict[str, str]:
     """Return the environment of a server that writes its calls into `folder`."""
-    from tests.compatibility.test_forwarded_calls import SIGNATURES
+    from tests.support.service.forwarded_calls import SIGNATURES
 
     return {"PEER_CALLS": str(folder), "PEER_CALL_NAMES": " ".join(SIGNATURES)}
 

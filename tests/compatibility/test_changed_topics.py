@@ -11,9 +11,9 @@ import pytest
 
 from tallymq import Tally
 from tests.compatibility.releases import export, python_environment
-from tests.conftest import FIRST_RELEASE
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
+from tests.support.releases import FIRST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 SMALL = {"free_bytes_min": 0, "ballast_bytes": 0, "segment_bytes": 4 << 20}

@@ -15,7 +15,7 @@ from tallymq.txn.model.types import STATE_MACHINE_VERSION, Struct
 from tallymq.txn.model.versions import TABLE, machine_version
 from tests.compatibility import entry_program
 from tests.compatibility.releases import export, run_python
-from tests.conftest import LATEST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 
 SAMPLES = {int: 7, bool: True, str: "x", bytes: b"x"}
 

@@ -6,9 +6,9 @@ import pytest
 
 from tallymq import Tally, exceptions
 from tests.compatibility.releases import VERSION_0_3, export
-from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS
-from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import Cluster
+from tests.support.releases import FIRST_RELEASE
+from tests.support.upgrades import CURRENT, SETTINGS
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]

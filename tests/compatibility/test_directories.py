@@ -13,7 +13,7 @@ from tests.compatibility.comparison import recorded_part
 from tests.compatibility.directories import PHASES, lasting_state, momentary_state
 from tests.compatibility.releases import PROGRAM_S, VERSION_0_3, VERSION_0_4, cases, is_since
 from tests.compatibility.wire import Wire, leased_range
-from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
+from tests.support.releases import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 # (body, attempt) of everything that each topic's group has still to receive.

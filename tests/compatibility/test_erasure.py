@@ -4,9 +4,9 @@ import pytest
 
 from tests.compatibility.cli import Cli
 from tests.compatibility.releases import VERSION_0_4, export
-from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS
 from tests.support.mixed_topics import files_with, publish_together
 from tests.support.nodes import Cluster
+from tests.support.upgrades import CURRENT, SETTINGS
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]

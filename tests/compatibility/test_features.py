@@ -15,7 +15,7 @@ from tests.compatibility.endpoint import Endpoint
 from tests.compatibility.feature_scenario import ENDPOINT_PORT, HOST, SOURCE
 from tests.compatibility.http_client import Api
 from tests.compatibility.releases import cases, recording_id, recordings, run_python
-from tests.conftest import LATEST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]

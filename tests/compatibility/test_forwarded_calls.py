@@ -8,29 +8,11 @@ from pathlib import Path
 
 from msgspec import inspect
 
-from tallymq.service.bootstrap import names, renewal, signing
-from tallymq.service.controllers import access
-from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.admin.transactions.timeline import EventKind
-from tallymq.service.core.forwarding.codec import signature_of
-from tallymq.service.gateway import directory, sessions
 from tallymq.service.gateway.admission import GatewayHello, NodeHello
-from tests.support.operations import BY_NAME
+from tests.support.service.forwarded_calls import SIGNATURES
 
 RECORD = Path(__file__).with_name("forwarded_calls.txt")
-
-SIGNATURES = {name: signature_of(row.handler) for name, row in BY_NAME.items()} | {
-    access.METHOD: access.SIGNATURE,
-    renewal.METHOD: renewal.RENEW,
-    signing.METHOD: signing.ANNOUNCE,
-    names.METHOD: names.DESCRIBE,
-    directory.METHOD: directory.POLL,
-    exchange.METHOD: exchange.SIGNATURE,
-    sessions.HOLD: sessions.HOLD_SIGNATURE,
-    sessions.ANSWER: sessions.ANSWER_SIGNATURE,
-    sessions.DISMISS: sessions.DISMISS_SIGNATURE,
-    sessions.CHECK: sessions.CHECK_SIGNATURE,
-}
 
 
 def fields_of(kind, owner=""):

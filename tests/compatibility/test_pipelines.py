@@ -8,10 +8,10 @@ from tests.compatibility.cli import Cli
 from tests.compatibility.deployment import restored
 from tests.compatibility.pipelines import PROGRAM, bodies, running_relay, running_sink, wait_until_shipped
 from tests.compatibility.releases import VERSION_0_3, export, recording_id, recordings, run_python, soak_unless
-from tests.compatibility.test_rolling_upgrade import SETTINGS
 from tests.compatibility.workflows import DATABASES, insert_row
-from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.support.nodes import Cluster
+from tests.support.releases import LATEST_RELEASE, RELEASES
+from tests.support.upgrades import SETTINGS
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long

@@ -9,7 +9,7 @@ from tests.compatibility import archives, purges
 from tests.compatibility.cli import Cli
 from tests.compatibility.directories import PHASES
 from tests.compatibility.releases import cases, run_python
-from tests.conftest import LATEST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
 

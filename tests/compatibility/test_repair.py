@@ -5,10 +5,10 @@ import pytest
 from tallymq import Tally
 from tallymq.exceptions import UpgradeUnfinished
 from tests.compatibility.releases import VERSION_0_2, export, soak_unless
-from tests.compatibility.test_rolling_upgrade import SETTINGS
-from tests.sdk.conftest import balance, bank, path  # noqa: F401 - fixtures
-from tests.sdk.inbox.test_held_repairs import paying, restore
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import balance
+from tests.support.sdk.inbox import paying, restore
+from tests.support.upgrades import SETTINGS
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs_release
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.needs_release
 
 @pytest.mark.long
 @pytest.mark.parametrize("size", [pytest.param(each, marks=soak_unless(each == 1)) for each in (1, 3)])
-def test_a_repair_beside_a_released_node(tmp_path, path, size):  # noqa: F811 - a fixture
+def test_a_repair_beside_a_released_node(tmp_path, path, size):
     url = f"sqlite:///{path}"
     with Cluster.create(tmp_path, size, SETTINGS) as cluster:
         cluster.nodes[0].environment = export(VERSION_0_2, tmp_path / "release")

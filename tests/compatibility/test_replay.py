@@ -5,9 +5,9 @@ import pytest
 from tallymq import Tally
 from tallymq.exceptions import UpgradeUnfinished
 from tests.compatibility.releases import export
-from tests.compatibility.test_rolling_upgrade import SETTINGS
-from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import Cluster
+from tests.support.releases import FIRST_RELEASE
+from tests.support.upgrades import SETTINGS
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 

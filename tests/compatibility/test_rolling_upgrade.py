@@ -12,16 +12,14 @@ from tests.compatibility import traffic
 from tests.compatibility.mixed_features import MixedFeatures
 from tests.compatibility.releases import VERSION_0_2, export, python_environment, soak_unless
 from tests.compatibility.wire import Wire
-from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.support.nodes import Cluster
+from tests.support.releases import LATEST_RELEASE, RELEASES
+from tests.support.upgrades import CURRENT, POLL_S, SETTINGS, restart
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
-CURRENT = {}
-SETTINGS = {"shards": 3, "segment_bytes": 1 << 20, "ballast_bytes": 0, "free_bytes_min": 0}
 MESSAGES_PER_STEP = 50
-POLL_S = 0.2
 
 
 class Client:
@@ -74,29 +72,6 @@ class Client:
         wait_for(
             f"the {self.name} client to receive", lambda: set(sent) <= set(self.messages("received")), pause_s=POLL_S
         )
-
-
-def restart(cluster, node, code):
-    assert node.stop() == 0
-    node.environment = code
-    node.start()
-    node.wait_ready()
-    spread_leaders(cluster)
-
-
-def spread_leaders(cluster):
-    """Make each node lead one shard, so that each version both leads and follows the other."""
-    wanted = {shard: node.name for shard, node in enumerate(cluster.nodes)}
-    with Wire(cluster) as wire:
-
-        def is_spread():
-            leaders = cluster.leaders()
-            for shard, name in wanted.items():
-                if leaders.get(shard) != name:
-                    wire.try_call("TransferShard", shard=shard, node=name)
-            return leaders == wanted
-
-        wait_for("each node to lead a shard", is_spread)
 
 
 def check_that_all_arrived_once_and_in_order(cluster, clients):

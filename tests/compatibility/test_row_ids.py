@@ -1,14 +1,11 @@
 """The current relay gives a row the id that the relay of a release has given it."""
 
-# ruff: noqa: F811 - fixtures
-
 import pytest
 
 from tallymq.databases.schema import table_names
 from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, export, run_python
-from tests.sdk.conftest import mariadb, postgres  # noqa: F401 - fixtures
-from tests.sdk.relay.conftest import INSERT, Db, db, every_dialect  # noqa: F401 - a fixture
-from tests.sdk.relay.copies import Copies, copies, moved_ids, send  # noqa: F401 - a fixture
+from tests.support.sdk.backups import Copies, moved_ids, send
+from tests.support.sdk.relay import INSERT, Db, every_dialect
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 

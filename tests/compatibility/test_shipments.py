@@ -18,10 +18,11 @@ from tests.compatibility import tables
 from tests.compatibility.cli import Cli
 from tests.compatibility.internals import PRODUCER_ENGINE
 from tests.compatibility.releases import PROGRAM_S, VERSION_0_2, export, python_environment, soak_unless
-from tests.compatibility.test_rolling_upgrade import CURRENT, POLL_S, SETTINGS, restart
-from tests.conftest import RELEASES, ROOT
 from tests.service.features.backups.runbook import restore
 from tests.support.nodes import Cluster
+from tests.support.paths import ROOT
+from tests.support.releases import RELEASES
+from tests.support.upgrades import CURRENT, POLL_S, SETTINGS, restart
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]

@@ -6,9 +6,9 @@ import pytest
 from tallymq.proto import broker_pb2 as pb
 from tallymq.proto import broker_pb2_grpc
 from tests.compatibility.releases import export
-from tests.compatibility.test_rolling_upgrade import CURRENT, SETTINGS, restart, spread_leaders
-from tests.conftest import FIRST_RELEASE
 from tests.support.nodes import CALL_S, Cluster
+from tests.support.releases import FIRST_RELEASE
+from tests.support.upgrades import CURRENT, SETTINGS, restart, spread_leaders
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]

@@ -9,7 +9,7 @@ import pytest
 
 from tests.compatibility.releases import VERSION_0_3, VERSION_0_4, export, run_python, soak_unless
 from tests.compatibility.sink_trials import OWN_SQL, VALUES, trials
-from tests.sdk.sink.databases import MARKS, databases  # noqa: F401 - a fixture
+from tests.support.sdk.sink import MARKS
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
@@ -83,8 +83,8 @@ def fault(name, old, new, default, as_old):
 
 
 @pytest.mark.parametrize(("product", "server"), servers())
-def test_a_sink_stores_what_the_releases_stored(databases, releases, product, server, tmp_path):  # noqa: F811
-    db = databases(product)
+def test_a_sink_stores_what_the_releases_stored(sink_databases, releases, product, server, tmp_path):
+    db = sink_databases(product)
     command = "SET GLOBAL" if db.dialect == "mysql" else "ALTER DATABASE postgres SET"
     db.do(*(f"{command} {each}" for each in SERVERS[product][server]))
     own_sql = OWN_SQL[db.dialect] + [(["json"], ["CAST(:c AS JSON)"], ["[1]"])] * (product == "mysql")

@@ -16,8 +16,9 @@ from tests.compatibility.releases import cases, recording_id, recordings, run_py
 from tests.compatibility.schemas import schema_facts
 from tests.compatibility.surface_declared import command, python_object
 from tests.compatibility.surface_observed import json_shape, metrics
-from tests.conftest import LATEST_RELEASE, RELEASES, ROOT
 from tests.support.nodes import Node
+from tests.support.paths import ROOT
+from tests.support.releases import LATEST_RELEASE, RELEASES
 
 SURFACES = recordings("surface.json*")
 

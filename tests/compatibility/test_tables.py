@@ -9,7 +9,7 @@ from tests.compatibility.cli import Cli
 from tests.compatibility.releases import recordings, soak_unless
 from tests.compatibility.tables import NEEDS, column
 from tests.compatibility.wire import Wire
-from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
+from tests.support.releases import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 IN_CI = {(FIRST_RELEASE, "sqlite"), (LATEST_RELEASE, "postgresql")}

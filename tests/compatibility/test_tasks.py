@@ -6,7 +6,7 @@ from tests.compatibility.adoption import adopt_if_moved
 from tests.compatibility.deployment import restored
 from tests.compatibility.releases import cases, soak_unless
 from tests.compatibility.tasks import CELERY_WORKER, DJANGO_WORKER, QUEUES, SETTINGS, call
-from tests.conftest import LATEST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
 

@@ -8,8 +8,8 @@ import pytest
 from tests.compatibility import archives
 from tests.compatibility.internals import CountUsage, Put, is_counted, keys, open_source
 from tests.compatibility.releases import cases
-from tests.conftest import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.reference_counts import wrong_usage
+from tests.support.releases import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.view import Shard
 
 ARCHIVES = [*cases("one-node.data.tar.xz", in_ci=FIRST_RELEASE), *cases("features.tar.xz", in_ci=LATEST_RELEASE)]

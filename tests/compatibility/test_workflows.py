@@ -7,7 +7,7 @@ from tests.compatibility.adoption import adopt_if_moved
 from tests.compatibility.deployment import restored
 from tests.compatibility.releases import VERSION_0_3, export, is_since, recording_id, recordings, soak_unless
 from tests.compatibility.workflows import PROGRAM, REPLIES, STAGES, insert_row
-from tests.conftest import LATEST_RELEASE
+from tests.support.releases import LATEST_RELEASE
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.conformance.database import DIALECTS
 from tests.conformance.program import ProgramError
 from tests.conformance.runner import SCENARIOS, run
-from tests.conftest import missing
+from tests.support.needs import missing
 
 
 def main() -> int:

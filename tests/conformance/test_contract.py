@@ -8,7 +8,7 @@ from tests.conformance import receiving, sending
 from tests.conformance.rig import Rig, expect, scenario
 from tests.conformance.runner import SCENARIOS, assert_conforms
 from tests.conformance.sending import play
-from tests.conftest import ROOT
+from tests.support.paths import ROOT
 
 COMMAND = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.conformance.contract_program"]
 

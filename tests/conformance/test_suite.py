@@ -6,8 +6,8 @@ import pytest
 
 from tests.conformance.program import Program, ProgramError
 from tests.conformance.runner import RULES, SCENARIOS, run
-from tests.conftest import ROOT
-from tests.test_markdown_links import anchors
+from tests.support.paths import ROOT
+from tests.support.project_files import anchors
 
 FAULTY = ["env", f"PYTHONPATH={ROOT}", sys.executable, "-m", "tests.conformance.faulty_program"]
 QUICK_REASONS = {

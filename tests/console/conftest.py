@@ -5,14 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from tests.console.api import Api
-from tests.console.browser import Console, address_of, chromium
+from tests.console.browser import Console, address_of
 from tests.support.nodes import Cluster
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as browser:
-        yield browser
 
 
 @pytest.fixture(scope="module")

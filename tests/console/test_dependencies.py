@@ -6,7 +6,7 @@ from tallymq.service.fronts.http.console.activity import Rates
 from tallymq.service.fronts.http.console.dependencies import GROUPS_MAX, Graph, diagrams
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import GroupOptions
-from tests.cli.test_health import no_leader, well
+from tests.support.cli.answers import no_leader, well
 
 PRODUCED = [("shop", "orders"), ("billing", "invoices"), ("", "clicks"), ("", "logs")]
 CONSUMED = [("billing", "orders"), ("stock", "orders"), ("mail", "invoices"), ("stats", "clicks")]

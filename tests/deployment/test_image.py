@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import PYTHON314
 from tests.deployment.files import DOCKERFILE, ROOT, image_stage, output_of, render_compose, run_tool
+from tests.support.paths import PYTHON314
 
 pytestmark = pytest.mark.long
 

@@ -21,7 +21,7 @@ from tallymq.cli.authority import Authority
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tests.console.api import Api
-from tests.console.browser import Console, address_of, chromium
+from tests.console.browser import Console, address_of
 from tests.support.gateways import running_gateways
 from tests.support.haproxy import PAGE, haproxy
 from tests.support.nginx import nginx
@@ -116,12 +116,6 @@ def channel(proxy):
     credentials = grpc.ssl_channel_credentials((proxy.site.certificates / "ca.pem").read_bytes())
     with grpc.secure_channel(f"127.0.0.1:{proxy.grpc_port}", credentials) as channel:
         yield channel
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as browser:
-        yield browser
 
 
 @pytest.mark.soak

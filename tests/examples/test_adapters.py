@@ -17,10 +17,10 @@ from pathlib import Path
 import pytest
 
 import tallymq
-from tests.sdk import adapters
-from tests.sdk.adapters import Bank
 from tests.support.nodes import Cluster
-from tests.support.servers import MariaDb, Postgres
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import Bank
+from tests.support.servers import MariaDb
 from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = pytest.mark.long
@@ -44,19 +44,6 @@ MARKS = {"postgresql": pytest.mark.needs_postgres, "mysql": pytest.mark.needs_ma
 CALLERS = 4
 TRANSFERS = 5
 """Those of each caller."""
-
-
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
-        made.start()
-        yield made
-
-
-@pytest.fixture(scope="module")
-def postgres() -> Iterator[Postgres]:
-    with Postgres() as server:
-        yield server
 
 
 @pytest.fixture(scope="module")

@@ -11,10 +11,8 @@ from types import ModuleType
 
 import pytest
 
+from tests.support.demo import BANK, PATIENCE_S
 from tests.support.waiting import wait_for
-
-BANK = Path(__file__).resolve().parents[2] / "examples" / "bank"
-PATIENCE_S = 300.0
 
 
 @pytest.fixture

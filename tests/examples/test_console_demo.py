@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from tallymq import Tally
-from tests.examples.test_bank_demo import BANK, PATIENCE_S
+from tests.support.demo import BANK, PATIENCE_S
 from tests.support.waiting import wait_for
 
 

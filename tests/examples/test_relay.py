@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tallymq.databases.schema import statements
-from tests.sdk.outbox.test_outbox import Seen
 from tests.support import toolchains
 from tests.support.nodes import Cluster
+from tests.support.sdk.outbox import Seen
 from tests.support.servers import Postgres
 
 GUIDE = (toolchains.EXAMPLES.parent / "docs/guides/relay.md").read_text("utf-8")

@@ -11,10 +11,10 @@ from contextlib import ExitStack
 import pytest
 
 from tallymq import Tally
-from tests.rocketmq.test_remoting import remoting_cluster
 from tests.support.commit_gate import BEFORE_THE_UPDATE, COMMIT_GATE, IN_THE_COMMIT
 from tests.support.ports import free_port
 from tests.support.programs import program_path
+from tests.support.rocketmq import remoting_cluster
 from tests.support.running import Program
 from tests.support.servers import Postgres
 from tests.support.tcp_proxy import TcpProxy

@@ -14,9 +14,9 @@ import pytest
 
 from tallymq import Tally
 from tallymq._db import errors
-from tests.conftest import ROOT
-from tests.sdk.sink.databases import MARKS, databases  # noqa: F401 - a fixture
 from tests.support.nodes import Cluster
+from tests.support.paths import ROOT
+from tests.support.sdk.sink import MARKS
 from tests.support.waiting import wait_for
 
 GUIDE = (ROOT / "docs/guides/table-copy.md").read_text("utf-8")
@@ -86,9 +86,9 @@ def route(source, copy, kills, mark):
         route("mysql", "postgresql", 4, pytest.mark.soak),
     ],
 )
-def test_the_copy_equals_its_source(databases, source_product, copy_product, kills, tmp_path):  # noqa: F811
-    source = databases(source_product)
-    copy = databases(copy_product)
+def test_the_copy_equals_its_source(sink_databases, source_product, copy_product, kills, tmp_path):
+    source = sink_databases(source_product)
+    copy = sink_databases(copy_product)
     for db in (source, copy):
         db.do("DROP TABLE IF EXISTS customer", "DROP FUNCTION IF EXISTS publish_customer", TABLE)
         db.do("DELETE FROM tallymq_turn", "DELETE FROM tallymq_intake")

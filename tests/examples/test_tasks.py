@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import PYTHON314, ROOT
 from tests.support.nodes import Cluster
+from tests.support.paths import PYTHON314, ROOT
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_python314]

@@ -16,8 +16,8 @@ import uvicorn
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.simple.model import Message
-from tests.service.running import running
 from tests.support.operations import admin_of
+from tests.support.service.running import running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

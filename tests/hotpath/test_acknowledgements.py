@@ -12,8 +12,8 @@ from tallymq.service.fronts.native.leases import answer_lease_request
 from tallymq.txn.model.commands import Barrier
 from tallymq.txn.queries import lookup
 from tests.hotpath.nodes import HotNode
-from tests.hotpath.test_linger import QUIET_S, on_nodes, somebody_waits
 from tests.hotpath.work import TOPIC, Stream
+from tests.support.raftlog.linger import QUIET_S, on_nodes, somebody_waits
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.conftest import find_program
+from tests.support.needs import find_program
 
 SOURCE = Path(__file__).resolve().parent
 BUILD_S = 600

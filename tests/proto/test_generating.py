@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.releases import soak_unless
-from tests.conftest import LATEST_RELEASE, RELEASES
 from tests.proto.generating import FILES, PROTO, go_module, go_plugins
 from tests.support import toolchains
+from tests.support.releases import LATEST_RELEASE, RELEASES
 from tests.support.toolchains import ROOT, run
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_buf]

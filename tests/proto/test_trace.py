@@ -10,7 +10,7 @@ from tallymq.txn.model import commands as c
 from tallymq.txn.model import keys
 from tallymq.txn.model.state import CursorState
 from tallymq.txn.model.types import Put
-from tests.txn.consumption.test_offsets import AT, Queue
+from tests.support.txn.offsets import AT, Queue
 
 BATCH = RecordBatch(records=[Record(key=key) for key in (b"a", b"b", b"a")]).SerializeToString()
 

@@ -1,10 +1,7 @@
 """The same steps with each official client, against three nodes, without and with authentication."""
 
 import json
-import os
 import secrets
-import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -23,15 +20,11 @@ from tests.service.fronts.rocketmq.support import Client, half, handle_of, next_
 from tests.support.gateways import running_gateways
 from tests.support.nodes import QUICK_CHECKS, Cluster
 from tests.support.ports import free_port
+from tests.support.rocketmq import SETTINGS, command_line
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long
 
-SETTINGS = {
-    "rocketmq_check_interval_ms": 1_000, "rocketmq_rollback_hold_ms": 3_000,
-    "shards": 2, "check_after_ms": 1_000, "orphan_after_ms": 0, "segment_bytes": 8 << 20, "ballast_bytes": 0,
-    "free_bytes_min": 0,
-}  # fmt: skip
 MARKS = {"python": [], "node": [pytest.mark.needs_npm], "java": [pytest.mark.needs_java]}
 SOAK = {(language, "open"): [pytest.mark.soak] for language in ("node", "java")}
 TOPICS = {"orders": {}, "fifo": {"order": "key"}, "later": {}, "urgent": {"priority": True}, "halves": {}, "jobs": {}}
@@ -50,14 +43,6 @@ class Deployment:
 def endpoints(nodes, language):
     """The Node.js client takes only one address."""
     return ";".join(each.client_address for each in (nodes[:1] if language == "node" else nodes))
-
-
-def command_line(cluster, *arguments, credential=""):
-    command = [sys.executable, "-P", "-m", "tallymq.cli", "--server", cluster.addresses, *arguments, "-o", "json"]
-    environment = {**os.environ, "TALLYMQ_CREDENTIAL": credential}
-    ran = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120, check=False)
-    assert ran.returncode == 0, ran.stderr
-    return ran.stdout
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.rocketmq.__main__ import HERE
 from tests.rocketmq.observed import observed_at
-from tests.rocketmq.test_remoting import remoting_cluster
+from tests.support.rocketmq import remoting_cluster
 from tests.support.toolchains import ROOT, compile_maven
 
 pytestmark = [pytest.mark.soak, pytest.mark.needs_java, pytest.mark.needs_root]

@@ -12,7 +12,7 @@ from benchmarks.rocketmq.__main__ import HERE, TOPIC
 from tallymq import Tally
 from tests.rocketmq.drivers import Driver, command_of
 from tests.rocketmq.observed import real_broker
-from tests.rocketmq.test_remoting import remoting_cluster
+from tests.support.rocketmq import remoting_cluster
 from tests.support.toolchains import ROOT, compile_maven
 from tests.support.waiting import wait_for
 

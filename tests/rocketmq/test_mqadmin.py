@@ -10,7 +10,7 @@ import pytest
 from benchmarks.rocketmq.__main__ import HERE, java
 from tallymq import Tally
 from tests.rocketmq.drivers import Driver
-from tests.rocketmq.test_remoting import remoting_cluster
+from tests.support.rocketmq import remoting_cluster
 from tests.support.toolchains import QUICK_JVM, compile_maven
 from tests.support.waiting import wait_for
 

@@ -2,7 +2,7 @@
 
 import json
 import secrets
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from itertools import count
 
@@ -10,62 +10,12 @@ import pytest
 
 from tallymq import Tally
 from tests.rocketmq.drivers import REMOTING, ClientError, Driver
-from tests.rocketmq.test_clients import SETTINGS, command_line
 from tests.support.gateways import running_gateways
-from tests.support.nodes import QUICK_CHECKS, Cluster
 from tests.support.ports import free_port
+from tests.support.rocketmq import RemotingWorld, command_line, remoting_cluster
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs_java
-NUMBERS = count()
-
-
-@contextmanager
-def remoting_cluster(folder, node_count=3, **settings):
-    """Yield a running cluster, and its nodes' remoting addresses as a client takes them."""
-    with Cluster.create(folder, node_count, SETTINGS | settings) as cluster:
-        addresses = [f"127.0.0.1:{free_port()}" for _ in cluster.nodes]
-        for node, address in zip(cluster.nodes, addresses, strict=True):
-            file = node.folder / "node.toml"
-            file.write_text(f'listen_rocketmq_remoting = "{address}"\n{file.read_text()}')
-            node.program = QUICK_CHECKS
-        cluster.start()
-        yield cluster, ";".join(addresses)
-
-
-class World:
-    """A running client with a producer, and a topic and a consumer group of its own."""
-
-    def __init__(self, java, tally, **topic):
-        self.java, self.tally = java, tally
-        self.topic, self.group = f"topic-{next(NUMBERS)}", f"group-{next(NUMBERS)}"
-        tally.admin.create_topic(self.topic, **topic)
-
-    def start(self, operation, name="", **options):
-        self.java(operation, name=name or operation, **{"topic": self.topic, "group": self.group} | options)
-
-    def send(self, body=None, mode="", name="producer", **options):
-        return self.java("send", name=name, topic=self.topic, body=body, mode=mode, **options)
-
-    def pushed(self, count):
-        return [self.java.next("pushed", self.topic) for _ in range(count)]
-
-    def bodies(self, count):
-        return sorted(each["body"] for each in self.pushed(count))
-
-    def poll(self, count, name="lite"):
-        found = []
-        wait_for("the polled messages", lambda: found.extend(self.java("poll", name=name)) or len(found) >= count)
-        return found
-
-    def wait_for_no_lag(self):
-        wait_for("the committed offsets", lambda: self.tally.admin.describe_group(self.group).lag == 0)
-
-    def in_doubt(self):
-        return sum(each.in_doubt for each in self.tally.admin.describe_topic(self.topic).queues)
-
-    def dead_letters(self):
-        return list(self.tally.admin.list_dead_letters(self.group, self.topic))
 
 
 @pytest.fixture(scope="module")
@@ -83,7 +33,7 @@ def java(request, deployment, tmp_path_factory):
 @pytest.fixture
 def world(deployment, java):
     with Tally(deployment[0].url, compression="zstd") as tally:
-        world = World(java, tally, queues=2)
+        world = RemotingWorld(java, tally, queues=2)
         world.start("producer")
         yield world
         java("shutdown")
@@ -95,7 +45,7 @@ def test_a_java_program_sends_in_transactions_and_consumes_with_retries(tmp_path
     with ExitStack() as stack:
         cluster, endpoints = stack.enter_context(remoting_cluster(tmp_path / "nodes", 1))
         java = stack.enter_context(Driver("java4", tmp_path, endpoints=endpoints))
-        world = World(java, stack.enter_context(Tally(cluster.url)), queues=2)
+        world = RemotingWorld(java, stack.enter_context(Tally(cluster.url)), queues=2)
         world.start("producer")
         for body in ("rollback", "rollback silent", "commit", "commit silent"):
             world.send(body, "transaction")
@@ -269,7 +219,7 @@ def test_killing_each_node_loses_no_commit_delivers_no_rollback_and_keeps_the_or
     with ExitStack() as stack:
         cluster, endpoints = stack.enter_context(remoting_cluster(tmp_path / "nodes"))
         java = stack.enter_context(Driver(language, tmp_path, endpoints=endpoints))
-        world = World(java, stack.enter_context(Tally(cluster.url)), queues=4)
+        world = RemotingWorld(java, stack.enter_context(Tally(cluster.url)), queues=4)
         world.start("producer")
         for name in ("orderly-1", "orderly-2"):
             world.start("push", name, mode="orderly", tags="ordered")

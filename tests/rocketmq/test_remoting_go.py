@@ -12,8 +12,7 @@ import pytest
 
 from tallymq import Tally
 from tests.rocketmq.drivers import ClientError, Driver
-from tests.rocketmq.test_clients import command_line
-from tests.rocketmq.test_remoting import World, remoting_cluster
+from tests.support.rocketmq import RemotingWorld, command_line, remoting_cluster
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.soak, pytest.mark.needs_go]
@@ -31,7 +30,7 @@ def deployment(tmp_path):
 def world(deployment, tmp_path):
     cluster, endpoints = deployment
     with Driver("go", tmp_path, endpoints=endpoints) as go, Tally(cluster.url) as tally:
-        world = World(go, tally, queues=4)
+        world = RemotingWorld(go, tally, queues=4)
         world.start("producer", group="plain")
         world.start("producer", "halves", group="halves", mode="transaction")
         yield world

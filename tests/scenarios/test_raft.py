@@ -9,7 +9,7 @@ import pytest
 
 from tests.scenarios.raft_language import VERBS, Words, act, begin
 from tests.scenarios.raft_world import World
-from tests.scenarios.test_scenarios import DASHES, blocks
+from tests.support.scenario_files import DASHES, blocks
 
 FOLDER = Path(__file__).parent / "raft"
 FILES = sorted(FOLDER.glob("*.txt"))

@@ -6,7 +6,7 @@ its own. Lines that begin with # are comments.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -17,10 +17,10 @@ from tallymq.txn.queries.delayed import delayed_messages
 from tallymq.txn.queries.transactions import Listed
 from tests.scenarios import printer
 from tests.scenarios.language import VERBS, Words, duration_ms, message_id, pair, place
+from tests.support.scenario_files import DASHES, blocks
 from tests.support.view import Shard
 
 FILES = sorted(Path(__file__).parent.glob("*.txt"))
-DASHES = "----"
 
 
 def show_transaction(shard: Shard, words: Words) -> list[str]:
@@ -196,14 +196,6 @@ def run_block(shard: Shard, lines: list[str]) -> list[str]:
     if all(line.startswith("refused") for line in answers):
         assert shard.view.items() == before, f"{lines} was refused and changed something"
     return [f"entry {shard.index}", *answers, *map(printer.notice_line, shard.notices)]
-
-
-def blocks(text: str) -> Iterator[tuple[list[str], list[str]]]:
-    """Yield each block as (its lines before the dashes, those after them)."""
-    for block in text.strip().split("\n\n"):
-        lines = block.split("\n")
-        at = lines.index(DASHES) if DASHES in lines else len(lines)
-        yield lines[:at], lines[at + 1 :]
 
 
 def play(text: str) -> str:

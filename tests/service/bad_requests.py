@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from google.protobuf.message import DecodeError, Message
 
 from tallymq.proto import frames_pb2, messaging_pb2
-from tests.service.running import batch, bodies
+from tests.support.service.running import batch, bodies
 
 M = messaging_pb2
 LONG = "n" * 256

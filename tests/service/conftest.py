@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.service.bootstrapped import MEMBERS, settle
-from tests.service.running import Running, running
 from tests.support import certificates
+from tests.support.operations import admin_of
 from tests.support.ports import free_ports
+from tests.support.service.bootstrapped import MEMBERS, settle
+from tests.support.service.running import Running, running
 
 
 @pytest.fixture
@@ -56,3 +57,8 @@ def made(tmp_path: Path) -> certificates.Authority:
 def ports() -> dict[str, str]:
     keys = ("listen", "listen_peers", "listen_metrics")
     return {key: f"127.0.0.1:{port}" for key, port in zip(keys, free_ports(3), strict=True)}
+
+
+@pytest.fixture
+def admin(node):
+    return admin_of(node.node.parts.broker)

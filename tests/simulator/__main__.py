@@ -16,12 +16,12 @@ from itertools import count, islice
 from multiprocessing import get_context
 from pathlib import Path
 
-from tests.conftest import find_program
 from tests.linearizability.models import build_models
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import LEVELS, RAFT, Report, build, draw, run, run_with
 from tests.simulator.shape import THINK_US, draw_shape
 from tests.simulator.swarm.coverage import COMMANDS, MEETINGS
+from tests.support.needs import find_program
 from tests.workloads.history import write
 
 TRACE_LINES_SHOWN = 80

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.simulator.shape import SECOND_US, Fault
-from tests.simulator.test_simulator import SHORT
 from tests.simulator.world import World
+from tests.support.simulation import SHORT
 from tests.workloads.history import Reset
 
 

@@ -19,12 +19,12 @@ from tests.simulator.node import Node
 from tests.simulator.producers import Producer
 from tests.simulator.reduction import Reduction
 from tests.simulator.run import Report, run_with
-from tests.simulator.shape import DECAY, LOST_ENDS, SECOND_US, Fault, Shape, draw_faults, draw_shape
+from tests.simulator.shape import DECAY, LOST_ENDS, SECOND_US, Fault, draw_faults, draw_shape
 from tests.simulator.world import World
+from tests.support.paths import ROOT
+from tests.support.simulation import SHORT
 from tests.workloads.history import Acknowledge, Decide, Deliver, Outcome, Publish, Topic, TopicCall
 
-ROOT = Path(__file__).resolve().parents[2]
-SHORT = Shape(chaos_us=6 * SECOND_US, producers=3, consumers=2, think_us=600_000)
 POINTS = [
     f"{when} {what}"
     for what in ("write", "synchronize", "store write", "flush", "send")
@@ -280,7 +280,7 @@ def test_one_seed_is_one_history_in_any_process() -> None:
     here = run_with(5, SHORT, faults).figures
     assert run_with(5, SHORT, faults).figures == here
     program = (
-        "from tests.simulator.test_simulator import SHORT\n"
+        "from tests.support.simulation import SHORT\n"
         "from tests.simulator.run import run_with\n"
         "from tests.simulator.shape import draw_faults\n"
         "print(run_with(5, SHORT, draw_faults(5, SHORT)).figures.trace_hash)\n"

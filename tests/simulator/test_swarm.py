@@ -23,7 +23,7 @@ from tests.simulator.swarm.faults import FAULTS, NAMES
 from tests.simulator.swarm.node import Node
 from tests.simulator.swarm.plan import BEGIN_US, Plan, draw_plan, draw_schedule
 from tests.simulator.swarm.world import Swarm
-from tests.simulator.test_simulator import ROOT
+from tests.support.paths import ROOT
 
 SCENARIOS = {
     "redrive": (

@@ -28,6 +28,7 @@ CALL_S = 15.0
 CREDENTIAL = re.compile(rb"TMQ[A-Z2-7]{16}:[0-9a-f]{64}|eyJ[\w-]{10,}\.eyJ[\w-]+\.")
 """An access key with its secret, or a JWT. No log of a cluster may have one."""
 PROGRAM = ("-m", "tallymq.service.entry")
+QUICK_CHECK_SETTINGS = {"check_after_ms": 1_000, "orphan_after_ms": 500}
 QUICK_CHECKS = ("-P", str(Path(__file__).with_name("quick_checks_program.py")))
 """A `Node.program` for tests that wait for a repeated check."""
 

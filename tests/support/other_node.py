@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tallymq.proto import relay_pb2
-from tests.service.running import Running
+from tests.support.service.running import Running
 from tests.support.waiting import until
 
 

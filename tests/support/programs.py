@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.conftest import find_program, missing_postgres, missing_program
+from tests.support.needs import find_program, missing_postgres, missing_program
 from tests.support.waiting import wait_for
 
 

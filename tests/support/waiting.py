@@ -13,6 +13,8 @@ Found = TypeVar("Found")
 
 PAUSE_S = 0.05
 DEADLINE_S = 60.0
+WAIT_S = DEADLINE_S
+"""For the calls of the client and of the in-memory broker that wait by themselves."""
 SHORT_PAUSE_S = 0.005
 """The polling interval for cheap in-process conditions."""
 

@@ -12,8 +12,8 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Rejection, SourceFenced, Stored
 from tallymq.txn.model.state import QueueEntry
 from tallymq.txn.model.types import Identity, Shipment
-from tests.service.features.mirrors.test_state import batch
 from tests.support.reference_counts import pairs
+from tests.support.txn.commands import batch
 from tests.support.view import Shard
 
 SOURCE = bytes(16)

@@ -13,9 +13,9 @@ import pytest
 
 from tallymq import Tally, TallyError
 from tallymq.databases.schema import statements
-from tests.sdk import conftest as sdk
-from tests.sdk.conftest import bank, cluster, path, topic  # noqa: F401 - fixtures
 from tests.support.replicas import DRIVER_ERRORS, MySqlPair, PostgresPair, ask, restart, try_to_ask
+from tests.support.sdk.banks import ask as ask_sqlite
+from tests.support.sdk.nodes import node_with_quick_checks
 from tests.support.waiting import wait_for
 
 POSTGRES = [pytest.mark.needs_postgres, pytest.mark.needs_pgbouncer]
@@ -38,6 +38,12 @@ ENTRIES = "SELECT transfer FROM book"
 WAIT_S = 120.0
 
 
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with node_with_quick_checks(tmp_path_factory.mktemp("node")) as made:
+        yield made
+
+
 def wait(what, look):
     return wait_for(what, look, WAIT_S, 0.1)
 
@@ -54,7 +60,7 @@ class Banks:
         for each in pairs:
             for sql in (*statements(each.dialect), BOOK):
                 ask(each, sql)
-        sdk.ask(file, BOOK)
+        ask_sqlite(file, BOOK)
         self.sender = stack.enter_context(Tally(url, group=f"{name}-a", checker=self.a.url, mode=mode))
         receiver = stack.enter_context(Tally(url, group=f"{name}-b", checker=self.b.url, inbox=self.b.url, mode=mode))
         self.admin = self.sender.admin
@@ -99,7 +105,7 @@ class Banks:
             working.result()
 
     def payouts(self):
-        return sorted(number for (number,) in sdk.ask(self._file, ENTRIES))
+        return sorted(number for (number,) in ask_sqlite(self._file, ENTRIES))
 
     def progress(self):
         first = next(self._numbers)
@@ -127,7 +133,7 @@ class Banks:
 
 
 @pytest.fixture
-def open_banks(cluster, topic, path, pair, mode):  # noqa: F811 - fixtures
+def open_banks(cluster, topic, path, pair, mode):
     with ExitStack() as stack:
         yield lambda **options: Banks(stack, cluster.url, topic, path, [pair(stack, **options) for _ in "ab"], mode)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.compatibility.releases import VERSION_0_4, soak_unless, unpack_commit
-from tests.conftest import LATEST_RELEASE, RELEASES
+from tests.support.releases import LATEST_RELEASE, RELEASES
 from tests.support.toolchains import GO_LIBRARY, GO_MODULE, pinned_go_tool, run_go_tool
 
 pytestmark = pytest.mark.needs_go

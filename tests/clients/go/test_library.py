@@ -8,13 +8,12 @@ import pytest
 
 from tallymq.admin import AccessKey
 from tallymq.cli.authority import Authority
-from tests.clients.go.conftest import QUICK_CHECKS
 from tests.compatibility.releases import VERSION_0_3, export
 from tests.support import toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
 from tests.support.hidden import hidden_cluster
-from tests.support.nodes import Cluster
+from tests.support.nodes import QUICK_CHECK_SETTINGS, Cluster
 from tests.support.servers import MariaDb, MySql
 
 pytestmark = [pytest.mark.needs_go, pytest.mark.needs_postgres, pytest.mark.needs_mariadb]
@@ -70,7 +69,7 @@ def test_on_mysql(go_test, cluster):
 @pytest.mark.needs_release
 def test_on_nodes_of_release_0_3(go_test, postgres, mariadb, tmp_path):
     code = export(VERSION_0_3, tmp_path / "release")
-    with Cluster.create(tmp_path, settings=QUICK_CHECKS) as released:
+    with Cluster.create(tmp_path, settings=QUICK_CHECK_SETTINGS) as released:
         for node in released.nodes:
             node.environment = code
         released.start()

@@ -11,8 +11,8 @@ import pytest
 from tests.compatibility import java_api
 from tests.compatibility.comparison import breaks
 from tests.compatibility.releases import cases
-from tests.conftest import LATEST_RELEASE
 from tests.support import java
+from tests.support.releases import LATEST_RELEASE
 from tests.support.toolchains import QUICK_JVM, compile_maven, run
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_java]

@@ -10,11 +10,11 @@ from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.storage.store import Pair
 from tallymq.raftlog.wal.bodies import BodyReader
 from tallymq.raftlog.wal.records import HEADER_BYTES
-from tests.raftlog.maintenance.test_scrubbing import damage
-from tests.raftlog.wal.test_freeing import BODY_BYTES, OneShard
 from tests.support.logs import append, apply_all, finish_group_commit, open_log
 from tests.support.memory_disk import MemoryDisk, MemoryFile
 from tests.support.power_cut_store import PowerCutStore
+from tests.support.raftlog.bad_blocks import damage
+from tests.support.raftlog.shards import BODY_BYTES, OneShard
 from tests.support.reclaim_machine import StoredState
 
 

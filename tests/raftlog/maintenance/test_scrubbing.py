@@ -10,11 +10,11 @@ import pytest
 from tallymq.raftlog.maintenance import entry_locations, scrubbing
 from tallymq.raftlog.maintenance.scrubbing import Scrubbing, Work
 from tallymq.raftlog.storage.keys import first_location_key, location_key, scrub_key
-from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES
 from tallymq.raftlog.wal.segments import segment_name
-from tests.raftlog.wal.test_freeing import BODY_BYTES, COUNT, OneShard
 from tests.support.memory_disk import MemoryDisk, MemoryFile
+from tests.support.raftlog.bad_blocks import damage, location_of
+from tests.support.raftlog.shards import BODY_BYTES, COUNT, OneShard
 
 NEEDED = (1, 7, 50)
 
@@ -43,16 +43,6 @@ def found(shard: OneShard, scrubbing: Scrubbing | None = None) -> list[int]:
         damaged += [item.index for item in scrub.done(work)]
     scrub.finish(1_000)
     return damaged
-
-
-def location_of(shard: OneShard, index: int) -> Location:
-    return shard.log._location(0, index) if index > shard.log.base_index(0) else shard.log._stored_location(0, index)
-
-
-def damage(shard: OneShard, index: int, at: int) -> None:
-    place = location_of(shard, index)
-    content = shard.disk.files[segment_name(place.segment, shard.log.segments.salt(place.segment))]
-    content.data[place.offset + at] ^= 1
 
 
 @pytest.mark.parametrize("at", [0, 5, 20, HEADER_BYTES, HEADER_BYTES + 1_000, HEADER_BYTES + BODY_BYTES - 1])

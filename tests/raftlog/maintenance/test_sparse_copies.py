@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from tallymq.raftlog.errors import BodyDamaged, BodyRemoved
 from tallymq.raftlog.maintenance import mark_schedule, marking
 from tallymq.raftlog.maintenance.erasure import TOPICS_MAX, ErasureStatus
-from tallymq.raftlog.maintenance.reclaiming import Reclaiming
 from tallymq.raftlog.snapshot.export import ShardExport
 from tallymq.raftlog.storage.keys import location_key
 from tallymq.raftlog.storage.locations import decode_location
@@ -18,65 +17,25 @@ from tallymq.raftlog.wal.sparse import SPARSE_START, make_sparse, read_span, rea
 from tallymq.service.features.backups.pages import PageReader
 from tallymq.txn.consumption.group import default_group
 from tallymq.txn.model import commands as c
-from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15, Identity
+from tallymq.txn.model.types import MACHINE_VERSION_14, MACHINE_VERSION_15
 from tallymq.txn.queries import lookup, references
 from tests.raftlog.snapshot.pair import NOW_MS, SHARD, TOPIC, CrashError, Pair2, batch_of, check_equal, is_done
-
-JUNK = b"<junk>"
-
-
-def identity(node):
-    return Identity(7, node.applied, NOW_MS + 600_000)
-
-
-def junk_batch(body, records=1):
-    return replace(batch_of(body, records), topic="junk")
-
-
-def trim_junk(node):
-    node.do(c.TrimQueue("junk", 2, SHARD, 1 << 40, 1_000))
-
-
-def flood(node, entries=12, version=MACHINE_VERSION_15):
-    """Store entries with junk between two small messages. Return the orders by offset."""
-    node.do(c.RaiseVersion(version))
-    node.do(c.EnsureQueue(TOPIC, 1, SHARD, 4, 0, 0))
-    node.do(c.EnsureQueue("junk", 2, SHARD, 4, 0, 0))
-    node.do(c.EnsureQueue("audit", 4, SHARD, 4, 0, 0))
-    junk = JUNK * 2_300
-    for number in range(entries):
-        order = b"order %d" % number
-        batches = replace(batch_of(order), topic="audit"), junk_batch(junk), batch_of(order)
-        node.do(c.Publish(identity(node), "producers", "", batches), order, junk, order)
-    return node.bodies()
-
-
-def compaction_of(node):
-    def drop_prefix(shard, index):
-        node.log.drop_prefix(shard, index, node.log.term_at(shard, index), b"")
-
-    return Reclaiming(node.log, node.store, {SHARD: node.replica}, 0.2, drop_prefix)
-
-
-def run_passes(node, compaction, passes=4):
-    for _ in range(passes):
-        while (more := compaction.step()) is not None:
-            if not more:
-                node.sync()
-        node.sync()
-        node.flush()
-        node.log.flushes.remove(node.log.flushes.detach())
-    return compaction
+from tests.support.raftlog.reclaiming import (
+    JUNK,
+    compaction_of,
+    flood,
+    identity,
+    junk_batch,
+    on_disk,
+    run_passes,
+    trim_junk,
+)
 
 
 def erase(node, passes=4):
     compaction = compaction_of(node)
     compaction.erase()
     return run_passes(node, compaction, passes)
-
-
-def on_disk(node, text):
-    return any(text in content.data for content in node.disk.files.values())
 
 
 @pytest.fixture

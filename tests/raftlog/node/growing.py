@@ -13,9 +13,9 @@ from tallymq.raftlog.node.host import Host, ShardHandle
 from tallymq.raftlog.node.opening import close
 from tallymq.raftlog.node.placement import DesiredMembers, is_as_desired, next_change
 from tallymq.raftlog.settings import Member
-from tests.raftlog.node.test_three_nodes import NAMES, Cluster
 from tests.raftlog.node.traffic import RecordingListener, body_of, digest, ensure_queue, settings_for, stored
 from tests.support.ports import free_ports
+from tests.support.raftlog.hosts import NAMES, Cluster
 from tests.support.waiting import until
 
 ALL = ("n1", "n2", "n3", "n4", "n5")

@@ -18,10 +18,9 @@ from tallymq.raftlog.raft.consensus import Consensus
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.transport.handshake import Greeting
 from tests.raftlog.node.growing import ALL, SHARDS
-from tests.raftlog.node.test_bootstrap_members import bound
-from tests.raftlog.node.test_partial_replication import COPIES, Spread
 from tests.raftlog.node.traffic import ensure_queue, running, settings_for
 from tests.support.ports import free_ports
+from tests.support.raftlog.placement import COPIES, Spread, bound
 from tests.support.waiting import until
 
 IDLE_MS = 2_000

@@ -22,20 +22,8 @@ from tallymq.raftlog.transport.handshake import Greeting, Identity
 from tests.raftlog.node.growing import NAMES, SHARDS, Growing, growing
 from tests.raftlog.node.traffic import RecordingListener, running, settings_for
 from tests.support.ports import free_port
+from tests.support.raftlog.placement import bound
 from tests.support.waiting import until
-
-
-async def bound(cluster: Growing, *names: str) -> None:
-    """Wait until every node has bound these nodes to their current directories."""
-    for name in names:
-        directory = cluster.hosts[name]._opened.start.directory
-        for other, host in cluster.hosts.items():
-            for shard in SHARDS:
-                handle = host.shards[shard]
-                await until(
-                    lambda h=handle, n=name, d=directory: (p := h.configuration.place_on(n)) and p.directory == d,
-                    f"{other} to know {name} in shard {shard}",
-                )
 
 
 @pytest.mark.long

@@ -5,8 +5,8 @@ import asyncio
 from tallymq.raftlog.membership import DIRECTORY_BYTES, AddLearner
 from tallymq.raftlog.node.shard import MemberChanges
 from tallymq.raftlog.raft.consensus import ProposalOutcome
-from tests.raftlog.raft.test_transfer import led, settle
 from tests.raftlog.raft.world import World
+from tests.support.raftlog.leadership import led, settle
 
 
 async def test_a_change_started_by_the_node_joins_the_next_group_commit() -> None:

@@ -8,8 +8,8 @@ import pytest
 from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, raised_to
 from tallymq.raftlog.node.eraser import Eraser
 from tallymq.raftlog.snapshot.codec import decode_snapshot
-from tests.raftlog.maintenance.test_sparse_copies import JUNK, compaction_of, flood, on_disk, run_passes, trim_junk
 from tests.raftlog.snapshot.pair import SHARD, Pair2
+from tests.support.raftlog.reclaiming import JUNK, compaction_of, flood, on_disk, run_passes, trim_junk
 from tests.support.waiting import until
 
 

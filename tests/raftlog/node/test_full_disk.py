@@ -34,11 +34,11 @@ from tallymq.raftlog.wal.recovery import FULL_SIZE_SEGMENTS_MIN, SMALL_SHARE
 from tallymq.txn.model import commands
 from tallymq.txn.model import commands as commands_nodes
 from tallymq.txn.model.outcomes import Stored
-from tests.raftlog.node.test_three_nodes import a_cluster
 from tests.raftlog.node.traffic import RecordingListener, ensure_queue, publish, running, settings_for
 from tests.support.logs import append, finish_group_commit, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
+from tests.support.raftlog.hosts import a_cluster
 from tests.support.waiting import until
 
 MIB = 1 << 20

@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
-from tests.raftlog.node.test_three_nodes import a_cluster
-from tests.raftlog.node.test_transfer import with_peers
 from tests.raftlog.node.traffic import ensure_queue, publish
+from tests.support.raftlog.hosts import a_cluster, with_peers
 from tests.support.waiting import until
 
 SHARDS = range(4)

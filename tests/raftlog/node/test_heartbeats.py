@@ -10,9 +10,9 @@ from tallymq.raftlog.node.heartbeats import MergedHeartbeats
 from tallymq.raftlog.raft.consensus import ReadKind, Space
 from tallymq.raftlog.transport.codec import DecodeError
 from tallymq.raftlog.transport.links import Links
-from tests.raftlog.node.test_three_nodes import a_cluster
 from tests.raftlog.raft.checks import SHARD
 from tests.raftlog.raft.world import SETTINGS, World
+from tests.support.raftlog.hosts import a_cluster
 from tests.support.waiting import until
 
 CLOCKS_MS = {"a": 1_000_000, "b": 2_000_000, "c": 3_000_000}

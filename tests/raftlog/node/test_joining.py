@@ -13,10 +13,9 @@ from tallymq.raftlog.membership import Remove
 from tallymq.raftlog.settings import METADATA_SHARD, Member, SettingsRefused
 from tallymq.raftlog.transport.handshake import Identity
 from tests.raftlog.node.growing import ALL, SHARDS, Growing, Load, growing
-from tests.raftlog.node.test_three_nodes import NAMES
 from tests.raftlog.node.traffic import publish, settings_for
-from tests.raftlog.snapshot.test_three_nodes_snapshot import filled, forget
 from tests.support.ports import free_port
+from tests.support.raftlog.hosts import NAMES, filled, forget
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

@@ -9,9 +9,9 @@ from tallymq.raftlog.membership import Demote, Promote
 from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.settings import METADATA_SHARD, Member
 from tests.raftlog.node.growing import SHARDS
-from tests.raftlog.node.test_partial_replication import COPIES, Spread
 from tests.raftlog.node.traffic import ensure_queue
 from tests.support.ports import free_ports
+from tests.support.raftlog.placement import COPIES, Spread
 from tests.support.waiting import until
 
 SEVEN = tuple(f"n{number}" for number in range(7))

@@ -2,7 +2,7 @@
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -11,28 +11,12 @@ import pytest
 from tallymq.raftlog.errors import DirectoryOfAnotherNode
 from tallymq.raftlog.node.placement import NodePlace, desired_voters
 from tallymq.raftlog.settings import METADATA_SHARD
-from tests.raftlog.node.growing import ALL, SHARDS, Growing
+from tests.raftlog.node.growing import ALL, SHARDS
 from tests.raftlog.node.traffic import ensure_queue, publish
+from tests.support.raftlog.placement import COPIES, Spread
 from tests.support.waiting import until
 
-COPIES = 3
 FOUNDED = {shard: desired_voters([NodePlace(name) for name in ALL], shard, COPIES) for shard in SHARDS}
-
-
-class Spread(Growing):
-    """Five bootstrap members, with three replicas of each shard but the first."""
-
-    def __init__(self, folder: Path, **more: object) -> None:
-        super().__init__(folder, replication_factor=COPIES, **more)
-        self.members = [self.places[name] for name in ALL]
-
-    async def reach_each(self, desired: Mapping[int, Collection[str]]) -> None:
-        """Change these shards' memberships until they are the desired ones."""
-        async with asyncio.timeout(60):
-            for shard, names in desired.items():
-                while not self.is_there(shard, names):
-                    await self.step(shard, names)
-                    await asyncio.sleep(0.01)
 
 
 @asynccontextmanager

@@ -13,7 +13,6 @@ from tallymq.raftlog.errors import LogDamaged, NotLeader, OutcomeUnknown, ShardS
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.raft.rejoin import LOST
 from tallymq.raftlog.wal.records import Kind
-from tests.raftlog.node.test_three_nodes import Cluster, a_cluster
 from tests.raftlog.node.traffic import (
     RecordingListener,
     body_of,
@@ -25,6 +24,7 @@ from tests.raftlog.node.traffic import (
     stored,
 )
 from tests.support.damage import cut_in_half, flip, newest_segment, zero_second_half
+from tests.support.raftlog.hosts import Cluster, a_cluster
 from tests.support.waiting import until
 
 # No flushes, so that startup reads the whole log, and election timeouts that a busy machine does not trigger.

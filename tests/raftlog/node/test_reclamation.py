@@ -9,29 +9,14 @@ from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.raftlog.node.host import Host
 from tallymq.raftlog.node.shard import ShardHandle
 from tallymq.txn.consumption.group import default_group
-from tallymq.txn.model.commands import DropDeadLetters, Lease, LeasedRange, NegativeAcknowledge, TrimQueue
-from tallymq.txn.model.outcomes import DeadLettersDropped, Leased, QueueTrimmed
+from tallymq.txn.model.commands import DropDeadLetters, Lease, LeasedRange, NegativeAcknowledge
+from tallymq.txn.model.outcomes import DeadLettersDropped, Leased
 from tallymq.txn.queries import lookup
 from tests.raftlog.node.traffic import TOPIC, body_of, ensure_queue, publish, running, settings_for, stored, transfer
+from tests.support.raftlog.reclaiming import BODY_BYTES, KEPT, fill, trim
 from tests.support.waiting import until
 
 MIB = 1 << 20
-BODY_BYTES = 300_000
-KEPT = 5
-
-
-async def trim(shard: ShardHandle, first_offset: int) -> int:
-    result = await shard.propose(TrimQueue(TOPIC, 1, shard.number, first_offset, 1_000))
-    assert isinstance(result, QueueTrimmed)
-    return result.first_offset
-
-
-async def fill(shard: ShardHandle, count: int) -> None:
-    """Publish `count` messages, and retain only the last few."""
-    for number in range(count):
-        await publish(shard, number, BODY_BYTES)
-        if number >= KEPT:
-            assert await trim(shard, number + 1 - KEPT) == number + 1 - KEPT
 
 
 def check(shard: ShardHandle, count: int) -> None:

@@ -13,8 +13,8 @@ from tallymq.raftlog.membership import Configuration, Place
 from tallymq.raftlog.node.reclaimer import COMMIT_POLL_S, REST_S_MAX, STALLED_S_MAX, Reclaimer
 from tallymq.raftlog.storage.disk import total_bytes
 from tests.raftlog.node.traffic import settings_for
-from tests.raftlog.wal.test_freeing import OneShard
 from tests.support.logs import finish_group_commit
+from tests.support.raftlog.shards import OneShard
 from tests.support.reclaim_machine import StoredState
 from tests.support.waiting import until
 

@@ -10,9 +10,9 @@ from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.wal.records import HEADER_BYTES
 from tallymq.txn.model.types import Reference
 from tallymq.txn.queries import lookup
-from tests.raftlog.node.test_reclamation import fill
-from tests.raftlog.node.test_three_nodes import a_cluster
 from tests.raftlog.node.traffic import TOPIC, body_of, ensure_queue, publish, running, settings_for, stored, transfer
+from tests.support.raftlog.hosts import a_cluster
+from tests.support.raftlog.reclaiming import fill
 from tests.support.waiting import until
 
 

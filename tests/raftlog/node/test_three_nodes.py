@@ -1,130 +1,29 @@
 """Three nodes on loopback with mutual TLS elect a leader, replicate, survive the loss of one, and converge."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tallymq.raftlog.apply.proposals import Proposals
-from tallymq.raftlog.errors import NotLeader, OutcomeUnknown, Overloaded, ShardStopped
+from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
 from tallymq.raftlog.node.host import Host, ShardHandle
 from tallymq.raftlog.settings import Member
 from tallymq.txn.model.commands import Barrier
-from tallymq.txn.model.outcomes import Done, Result, Stored
+from tallymq.txn.model.outcomes import Done, Result
 from tests.raftlog.node.traffic import (
     RecordingListener,
     body_of,
-    digest,
     ensure_queue,
     publish,
     publish_all,
     settings_for,
     stored,
-    transfer,
 )
-from tests.support.certificates import Authority
 from tests.support.ports import free_ports
+from tests.support.raftlog.hosts import NAMES, a_cluster
 from tests.support.waiting import until
-
-NAMES = ("n1", "n2", "n3")
-NOT_NOW = (NotLeader, OutcomeUnknown, Overloaded, ShardStopped)
-
-
-class Cluster:
-    """Hosts by name in one process; each can be stopped and started again."""
-
-    def __init__(self, folder: Path, **more: object) -> None:
-        self.folder = folder
-        self.authority = Authority(folder / "certificates")
-        self.members = [Member(name, "127.0.0.1", port) for name, port in zip(NAMES, free_ports(3), strict=True)]
-        self.hosts: dict[str, Host] = {}
-        self.listeners: dict[str, RecordingListener] = {}
-        self.more = more
-
-    async def start(self, *names: str) -> None:
-        for name in names:
-            settings = settings_for(self.folder, name, self.members, self.authority.issue(name), **self.more)
-            self.listeners[name] = RecordingListener()
-            self.hosts[name] = await Host.start(settings, self.listeners[name], "test")
-
-    async def campaign_early(self) -> None:
-        """Have one node per shard campaign now, so that tests with long election timeouts need not wait for one."""
-        hosts = list(self.hosts.values())
-        await until(lambda: all(len(host.connected_peers()) == len(hosts) - 1 for host in hosts), "all links")
-        for shard in range(4):
-            voters = [host for host in hosts if host.shards[shard]._consensus._raft.is_voter]
-            host = voters[shard % len(voters)]
-            host.shards[shard]._consensus._raft.election_deadline_ms = 0
-            host._committer.wake(shard)
-
-    async def stop(self, name: str) -> None:
-        await self.hosts.pop(name).stop()
-
-    def leader(self, shard: int) -> ShardHandle | None:
-        """Return the shard on its leader, as far as the live nodes know it."""
-        leading = [host.shards[shard] for host in self.hosts.values() if host.shards[shard].is_leader]
-        return max(leading, key=lambda handle: handle.term, default=None)
-
-    async def led(self, shard: int) -> ShardHandle:
-        """Wait for a leader of the shard."""
-        await until(lambda: self.leader(shard) is not None, f"a leader of shard {shard}")
-        handle = self.leader(shard)
-        assert handle is not None
-        return handle
-
-    async def publish(self, shard: int, number: int) -> int:
-        """Retry a publish on the current leader until it is acknowledged, and return the offset."""
-        async with asyncio.timeout(60):
-            while True:
-                try:
-                    result = await publish(await self.led(shard), number)
-                except NOT_NOW:
-                    await asyncio.sleep(0.01)
-                    continue
-                assert isinstance(result, Stored)
-                return result.batches[0].first_offset
-
-    async def fill(self, shard: int, numbers: Sequence[int], transaction: int) -> None:
-        """Publish these at once, and decide a frame of transactions.
-
-        Like a client, retry with the same identities if leadership moves meanwhile.
-        """
-        async with asyncio.timeout(60):
-            while True:
-                handle = await self.led(shard)
-                try:
-                    await ensure_queue(handle)
-                    await publish_all(handle, numbers)
-                    await transfer(handle, transaction)
-                except NOT_NOW:
-                    await asyncio.sleep(0.01)
-                    continue
-                return
-
-    async def agree(self) -> None:
-        """Wait until all live nodes have the same applied index, then compare their whole state."""
-        for shard in range(4):
-            handles = [host.shards[shard] for host in self.hosts.values()]
-            last = (await self.led(shard)).last_index
-            await until(lambda h=handles, i=last: all(x.applied_index >= i for x in h), f"shard {shard} to catch up")
-            assert len({digest(handle) for handle in handles}) == 1
-            assert len({tuple(sorted(stored(handle).items())) for handle in handles}) == 1
-
-    def name_of(self, handle: ShardHandle) -> str:
-        return next(name for name, host in self.hosts.items() if host.shards[handle.number] is handle)
-
-
-@asynccontextmanager
-async def a_cluster(folder: Path, names: Sequence[str] = NAMES, **more: object) -> AsyncIterator[Cluster]:
-    cluster = Cluster(folder, **more)
-    try:
-        await cluster.start(*names)
-        yield cluster
-    finally:
-        await asyncio.gather(*[host.stop() for host in cluster.hosts.values()])
 
 
 async def test_three_nodes_elect_replicate_and_are_equal(tmp_path: Path) -> None:

@@ -10,8 +10,8 @@ import pytest
 from tallymq.raftlog.errors import NotLeader
 from tallymq.raftlog.membership import AddLearner, ChangeRejection, Promote, Remove
 from tallymq.raftlog.node.host import ShardHandle
-from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
 from tests.raftlog.node.traffic import body_of, ensure_queue, publish, stored
+from tests.support.raftlog.hosts import NAMES, Cluster, a_cluster, with_peers
 from tests.support.waiting import until
 
 # A transfer is aborted after an election timeout, and no other node may campaign meanwhile. Long timeouts ensure that
@@ -24,20 +24,6 @@ async def stable_cluster(folder: Path) -> AsyncIterator[Cluster]:
     async with a_cluster(folder, **PATIENT) as cluster:
         await cluster.campaign_early()
         yield cluster
-
-
-async def with_peers(cluster: Cluster, shard: int) -> ShardHandle:
-    """Return the shard's leader once it can transfer leadership to either peer."""
-    handle = await cluster.led(shard)
-    host = cluster.hosts[cluster.name_of(handle)]
-    await until(lambda: len(host.connected_peers()) == len(NAMES) - 1)
-    await until(
-        lambda: handle.is_configuration_applied and all(place.directory for place in handle.configuration.places),
-        "all to be known by their directories",
-    )
-    # The peer that connected last may not have answered yet, although the others form a quorum.
-    await until(lambda: all(map(handle.has_caught_up, host.connected_peers())), "both others to have caught up")
-    return handle
 
 
 async def test_leadership_moves_to_the_transfer_target(tmp_path: Path) -> None:

@@ -2,9 +2,8 @@
 
 from tallymq.raftlog.membership import ChangeRejection, Remove
 from tallymq.raftlog.raft.consensus import ProposalKind
-from tests.raftlog.raft.test_membership import beat, change, refusal, settle
-from tests.raftlog.raft.test_readded import counted_again
 from tests.raftlog.raft.world import World
+from tests.support.raftlog.membership import beat, change, counted_again, refusal, settle
 
 
 def test_a_change_does_not_rely_on_a_voter_that_has_not_replied_to_the_new_leader() -> None:

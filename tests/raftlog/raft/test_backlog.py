@@ -6,8 +6,8 @@ from tallymq.raftlog.node.host import best_candidates
 from tallymq.raftlog.raft.consensus import Space
 from tallymq.raftlog.raft.messages import AppendReply, TimeoutNow
 from tallymq.raftlog.transport.codec import decode_addressed, encode_message
-from tests.raftlog.raft.test_membership import beat, settle
 from tests.raftlog.raft.world import SETTINGS, SHARD, Node, World
+from tests.support.raftlog.membership import beat, settle
 
 MISSED = 200
 SLOWLY = replace(SETTINGS, apply_entries_max=1)

@@ -6,8 +6,8 @@ import pytest
 
 from tallymq.raftlog.raft.messages import AppendEntries
 from tallymq.raftlog.raft.replication import COMMIT_STEP_ENTRIES_MAX, SMALL_APPEND_BYTES_MAX
-from tests.raftlog.raft.test_deferral import DEFERRING, ROUND_MS, contended, store
 from tests.raftlog.raft.world import Node, World
+from tests.support.raftlog.disturbances import DEFERRING, ROUND_MS, contended, store
 
 STEPPING = replace(DEFERRING, commit_step_ms=100)
 

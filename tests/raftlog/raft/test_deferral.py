@@ -2,50 +2,15 @@
 
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 
 from tallymq.raftlog.membership import Demote
-from tallymq.raftlog.raft.consensus import ConsensusSettings, ProposalKind, ProposalOutcome
+from tallymq.raftlog.raft.consensus import ProposalOutcome
 from tallymq.raftlog.raft.deferral import HELD_BYTES_MAX, HELD_ENTRIES_MAX
 from tallymq.raftlog.raft.messages import AppendEntries
-from tests.raftlog.raft.world import SETTINGS, Node, World
-
-DEFERRING = replace(SETTINGS, heartbeat_ms=400, election_ms_min=1_000, election_ms_max=2_000, commit_update_late_ms=50)
-SYNC_MS = 2
-ROUND_MS = SYNC_MS + 2
-"""Links take one millisecond each way."""
-
-
-def contended(
-    names: str = "abc", *, is_contended: bool = True, settings: ConsensusSettings = DEFERRING
-) -> tuple[World, Node]:
-    """Return a cluster with a leader, one entry after a heartbeat."""
-    world = World(names, settings=settings)
-    world.delay_ms = (1, 1)
-    world.sync_ms = lambda: SYNC_MS  # type: ignore[method-assign]
-    assert world.run(10_000, lambda: world.leader() is not None)
-    leader = world.leader()
-    assert leader is not None
-    world.run(100)
-    world.run(leader.consensus.next_deadline_ms - world.now + 10)
-    leader.consensus.set_cpu_contended(is_contended=is_contended)
-    store(world, leader)
-    world.run(1)
-    del world.sent[:]
-    return world, leader
-
-
-def store(world: World, leader: Node, size_bytes: int = 10) -> int:
-    """Propose an entry that followers may wait for, and return the milliseconds until it is applied."""
-    began_ms = world.now
-    outcomes: list[ProposalOutcome] = []
-    leader.consensus.propose([b"x" * size_bytes], outcomes.append, may_wait=True)
-    leader.turn()
-    assert world.run(5_000, lambda: bool(outcomes))
-    assert outcomes[0].kind is ProposalKind.APPLIED
-    return world.now - began_ms
+from tests.raftlog.raft.world import Node, World
+from tests.support.raftlog.disturbances import DEFERRING, ROUND_MS, SYNC_MS, contended, store
 
 
 def behind(world: World, leader: Node) -> list[str]:

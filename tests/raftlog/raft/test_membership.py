@@ -15,49 +15,10 @@ from tallymq.raftlog.membership import (
     initial_configuration,
 )
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
-from tallymq.raftlog.raft.consensus import ProposalKind, ProposalOutcome
+from tallymq.raftlog.raft.consensus import ProposalKind
 from tallymq.raftlog.raft.messages import AppendEntries, LogEntry, RemovalNotice, RequestVote, TimeoutNow, VoteReply
 from tests.raftlog.raft.world import SHARD, Node, World
-
-
-def settle(world: World, rounds: int = 4, without: str = "") -> None:
-    for _ in range(rounds):
-        world.deliver(lambda s, t, m: not {*s[:1], *t[:1]} & set(without))
-        for node in world.nodes.values():
-            if node.alive:
-                node.sync()
-
-
-def beat(world: World, node: Node, times: int = 3, without: str = "") -> None:
-    for _ in range(times):
-        world.now += world.settings.heartbeat_ms
-        node.consensus.tick()
-        settle(world, 2, without)
-
-
-def change(world: World, node: Node, wanted: Change) -> list[ProposalOutcome]:
-    outcomes: list[ProposalOutcome] = []
-    node.consensus.propose_configuration(wanted, outcomes.append)
-    return outcomes
-
-
-def refusal(world: World, node: Node, wanted: Change) -> ChangeRejection:
-    before = node.consensus.last_index
-    (outcome,) = change(world, node, wanted)
-    assert (outcome.kind, node.consensus.last_index) == (ProposalKind.REFUSED, before)
-    assert isinstance(outcome.result, ChangeRejection)
-    return outcome.result
-
-
-def with_learner(names: str = "abc") -> tuple[World, Node, Node, str]:
-    world = World(names, manual=True)
-    leader = world.elect("a")
-    node = world.add_node("d")
-    outcomes = change(world, leader, AddLearner("d", "host", 7071))
-    settle(world)
-    beat(world, leader)
-    assert [outcome.kind for outcome in outcomes] == [ProposalKind.APPLIED]
-    return world, leader, node, f"d+{outcomes[0].index}"
+from tests.support.raftlog.membership import beat, change, refusal, settle, with_learner
 
 
 def test_a_learner_gets_all_entries_and_counts_in_no_quorum() -> None:

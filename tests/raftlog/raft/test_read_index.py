@@ -6,9 +6,9 @@ from tallymq.raftlog.membership import AddLearner, Promote, Remove
 from tallymq.raftlog.raft import read_index
 from tallymq.raftlog.raft.consensus import ProposalKind, ReadKind
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply
-from tests.raftlog.raft.test_membership import beat, change
-from tests.raftlog.raft.test_transfer import led, settle
 from tests.raftlog.raft.world import World
+from tests.support.raftlog.leadership import led, settle
+from tests.support.raftlog.membership import beat, change
 
 
 def test_a_read_waits_for_a_quorum_of_replies_sent_after_it_arrived() -> None:

@@ -13,43 +13,8 @@ from tallymq.raftlog.membership import (
 )
 from tallymq.raftlog.raft.configuration import ConfigurationHistory
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RequestVote, VoteReply
-from tests.raftlog.raft.test_membership import beat, change, settle, with_learner
 from tests.raftlog.raft.world import Node, World
-
-
-def redone(*, is_entry_there: bool) -> tuple[World, Node, Node, str, str]:
-    """Let a add d by an entry that is then truncated. The next leader is about to add d at a lower index."""
-    world = World("abc", manual=True)
-    former = world.elect("a")
-    node, leader = world.add_node("d"), world.nodes["b"]
-    for number in range(5):
-        world.propose(former, b"nobody else hears %d" % number)
-    former.sync()
-    change(world, former, AddLearner("d", "host", 7071))
-    withdrawn = former.consensus.configuration.member_on("d")
-    world.in_flight = [sent for sent in world.in_flight if sent[1] == withdrawn]
-    if is_entry_there:
-        for _ in range(6):
-            world.deliver(lambda s, t, m: {s[:1], t[:1]} == {"a", "d"})
-            former.sync()
-            node.sync()
-            world.now += world.settings.heartbeat_ms
-            former.consensus.tick()
-        assert node.consensus.configuration.member_on("d") == withdrawn
-    else:
-        world.now += world.settings.heartbeat_ms
-        former.consensus.tick()
-        world.deliver(lambda s, t, m: t[:1] == "d")
-        node.sync()
-        assert node.consensus.configuration.member_on("d") == ""
-    assert node.consensus.member == withdrawn
-    former.alive = False
-    world.in_flight.clear()
-    world.now += world.settings.election_ms_max + 1
-    leader.consensus.tick()
-    settle(world, 8, without="a")
-    assert leader.consensus.is_ready
-    return world, leader, node, withdrawn, f"d+{leader.consensus.last_index + 1}"
+from tests.support.raftlog.membership import beat, change, counted_again, redone, settle, with_learner
 
 
 @pytest.mark.parametrize("is_entry_there", [True, False])
@@ -89,23 +54,6 @@ def test_an_applied_member_id_is_never_reverted() -> None:
     assert int(again[2:]) > int(member[2:])
     node.consensus.received("a", AppendEntries(leader.consensus.term, 1, 0, 0, 0), member)
     assert node.consensus.member == again
-
-
-def counted_again() -> tuple[World, Node, Node, str, str]:
-    """Like `redone`, but d now votes under the lower ID, and the former leader is back and out of date."""
-    world, leader, node, withdrawn, again = redone(is_entry_there=False)
-    change(world, leader, AddLearner("d", "host", 7071))
-    settle(world, without="a")
-    beat(world, leader, without="a")
-    change(world, leader, Promote(again))
-    settle(world, without="a")
-    beat(world, leader, without="a")
-    assert again in node.consensus.configuration.voter_names
-    assert node.consensus.member == again
-    world.nodes["a"].alive = True
-    assert world.nodes["a"].consensus.is_leader
-    assert world.nodes["a"].consensus.configuration.member_on("d") == withdrawn
-    return world, leader, node, withdrawn, again
 
 
 def test_a_late_message_from_a_deposed_leader_does_not_change_the_member_id() -> None:

@@ -16,42 +16,10 @@ from tallymq.raftlog.membership import (
     encode_configuration,
     incarnation_of,
 )
-from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, Message, RemovalNotice, RequestVote, VoteReply
+from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, RemovalNotice, RequestVote
 from tallymq.raftlog.raft.rejoin import LOST
-from tests.raftlog.raft.test_membership import beat, change, settle
-from tests.raftlog.raft.world import SHARD, Node, World
-
-
-def lose(node: Node, storage_id: int, applied: int | None = None) -> None:
-    """Stop the node. Its next start finds its log damaged after the applied index."""
-    node.crash()
-    if applied is not None:
-        del node.state[applied:]
-    node.world.forgotten[node.name].append(list(node.log.durable(SHARD).entries))
-    node.log.lose(SHARD, len(node.state), storage_id)
-    node.start()
-
-
-def started(names: str = "abc", entries: int = 5) -> tuple[World, Node]:
-    world = World(names, manual=True)
-    leader = world.elect("a")
-    for number in range(entries):
-        world.propose(leader, b"entry %d" % number)
-        settle(world)
-    beat(world, leader)
-    return world, leader
-
-
-def promises(world: World, name: str) -> list[Message]:
-    """Return the messages that others could rely on: votes, and acknowledgements of synced entries."""
-    return [
-        message
-        for source, _, message in world.sent
-        if source == name
-        and (
-            (isinstance(message, VoteReply) and message.granted) or (isinstance(message, AppendReply) and message.term)
-        )
-    ]
+from tests.raftlog.raft.world import Node, World
+from tests.support.raftlog.membership import beat, change, lose, promises, regained, settle, started
 
 
 def test_a_replica_that_lost_state_promises_nothing_and_sends_rejoin_requests() -> None:
@@ -182,18 +150,6 @@ def test_a_new_leader_completes_a_rejoin() -> None:
     place = leader.consensus.configuration.place_on("c")
     assert place is not None
     assert place.member in leader.consensus.configuration.voter_names
-    assert node.state == leader.state
-
-
-def regained(world: World, leader: Node, node: Node, rounds: int = 14) -> None:
-    """Run until the node is a voter again."""
-    for _ in range(rounds):
-        beat(world, leader)
-        world.now += world.settings.election_ms_min
-        node.consensus.tick()
-        settle(world)
-    assert node.consensus.member in leader.consensus.configuration.voter_names
-    assert node.consensus.health == "ok"
     assert node.state == leader.state
 
 

@@ -5,9 +5,8 @@ import pytest
 from tallymq.raftlog.membership import AddLearner, Demote, Promote, Remove, incarnation_of
 from tallymq.raftlog.raft.messages import AppendEntries, AppendReply, LogEntry, RemovalNotice
 from tallymq.raftlog.raft.rejoin import LOST
-from tests.raftlog.raft.test_membership import beat, change, settle, with_learner
-from tests.raftlog.raft.test_rejoin import lose, regained, started
 from tests.raftlog.raft.world import Node, World
+from tests.support.raftlog.membership import beat, change, lose, regained, settle, started, with_learner
 
 
 def test_a_removed_replica_that_lost_state_is_notified_and_stops_asking() -> None:

@@ -10,11 +10,9 @@ from tallymq.raftlog.node.placement import DesiredMembers, is_as_desired, next_c
 from tallymq.raftlog.raft.messages import AppendEntries, RemovalNotice, RequestVote
 from tallymq.raftlog.settings import Member
 from tallymq.raftlog.wal.payloads import DISCARDED
-from tests.raftlog.raft.test_membership import beat, change, settle
-from tests.raftlog.raft.test_readded import redone
-from tests.raftlog.raft.test_rejoin import lose, promises, regained, started
-from tests.raftlog.raft.test_safety import disturb
 from tests.raftlog.raft.world import SHARD, Node, World
+from tests.support.raftlog.disturbances import disturb
+from tests.support.raftlog.membership import beat, change, lose, promises, redone, regained, settle, started
 
 pytestmark = pytest.mark.long
 

@@ -6,34 +6,10 @@ import pytest
 
 from tallymq.raftlog.raft.consensus import ProposalKind
 from tests.raftlog.raft.world import SHARD, World
+from tests.support.raftlog.disturbances import disturb
 
 VIRTUAL_MS = 60_000
 HEALED_MS_MAX = 10_000
-
-
-def disturb(world: World, chance: random.Random) -> None:
-    """Start or end one fault."""
-    nodes = list(world.nodes.values())
-    alive = [node for node in nodes if node.alive]
-    dead = [node for node in nodes if not node.alive]
-    what = chance.random()
-    if what < 0.2 and alive:
-        chance.choice(alive).crash(chance=chance)
-    elif what < 0.55 and dead:
-        chance.choice(dead).start()
-    elif what < 0.6:
-        for node in alive:
-            node.crash(chance=chance if chance.random() < 0.5 else None)
-    elif what < 0.75:
-        names = "".join(chance.sample(world.names, chance.randint(1, len(world.names) // 2)))
-        world.block(names, one_way=chance.random() < 0.3)
-    elif what < 0.9:
-        world.heal(reconnect=chance.random() < 0.5)
-    else:
-        world.loss = chance.choice((0.0, 0.0, 0.1, 0.3))
-        world.duplicates = chance.choice((0.0, 0.1))
-        world.delay_ms = chance.choice(((1, 5), (1, 60), (1, 400)))
-        world.slow_sync = chance.choice((0.0, 0.0, 0.2))
 
 
 def work(world: World, chance: random.Random, number: int, *, forgetful: bool) -> None:

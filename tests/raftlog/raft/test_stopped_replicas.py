@@ -4,8 +4,7 @@ import pytest
 
 from tallymq.raftlog.membership import AddLearner, Remove
 from tallymq.raftlog.raft.messages import AppendEntries
-from tests.raftlog.raft.test_membership import beat, change, settle
-from tests.raftlog.raft.test_rejoin import started
+from tests.support.raftlog.membership import beat, change, settle, started
 
 
 @pytest.mark.parametrize("is_told_at_once", [True, False])

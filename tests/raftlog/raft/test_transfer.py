@@ -5,23 +5,7 @@ import pytest
 from tallymq.raftlog.membership import AddLearner, ChangeRejection, Remove
 from tallymq.raftlog.raft.consensus import ProposalKind
 from tallymq.raftlog.raft.messages import AppendEntries, TimeoutNow
-from tests.raftlog.raft.world import Node, World
-
-
-def settle(world: World, rounds: int = 4) -> None:
-    for _ in range(rounds):
-        world.deliver()
-        for node in world.nodes.values():
-            if node.alive:
-                node.sync()
-
-
-def led() -> tuple[World, Node, list[ChangeRejection | None]]:
-    world = World("abc", manual=True)
-    leader = world.elect("a")
-    settle(world)
-    world.in_flight.clear()
-    return world, leader, []
+from tests.support.raftlog.leadership import led, settle
 
 
 def test_the_target_leads_without_any_time_passing() -> None:

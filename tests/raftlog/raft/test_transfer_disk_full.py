@@ -10,30 +10,9 @@ from tallymq.raftlog.membership import AddLearner
 from tallymq.raftlog.raft.consensus import ProposalKind, Space
 from tallymq.raftlog.raft.messages import AppendReply, RequestVote, TimeoutNow
 from tallymq.raftlog.transport.codec import decode_addressed, encode_message
-from tests.raftlog.raft.test_membership import beat, change, settle
 from tests.raftlog.raft.world import SETTINGS, World
-
-LONG_MS = 60 * SETTINGS.election_ms_max
-ELECTION_MS = SETTINGS.election_ms_max
-
-
-def ready(names: str = "abc", seed: int = 1) -> World:
-    """Return a leader whose followers have the whole log."""
-    world = World(names, seed)
-    assert world.run(LONG_MS, lambda: world.leader() is not None)
-    world.run(ELECTION_MS)
-    return world
-
-
-def leader_of(world: World) -> str:
-    leader = world.leader()
-    assert leader is not None
-    return leader.name
-
-
-def leads(world: World, name: str) -> bool:
-    leader = world.leader()
-    return leader is not None and leader.name == name
+from tests.support.raftlog.leadership import ELECTION_MS, LONG_MS, leader_of, leads, ready
+from tests.support.raftlog.membership import beat, change, settle
 
 
 def set_space(world: World, names: str, space: Space) -> None:

@@ -4,8 +4,8 @@ import itertools
 
 from tallymq.raftlog.maintenance.disk_speed import REMEMBERED_SAMPLES, SAMPLES, SyncTimes
 from tallymq.raftlog.raft.state import SLOW_SYNC_MS
-from tests.raftlog.raft.test_transfer_disk_full import ELECTION_MS, leader_of, leads, ready
 from tests.raftlog.raft.world import SETTINGS
+from tests.support.raftlog.leadership import ELECTION_MS, leader_of, leads, ready
 
 SETTLED_MS = 12 * ELECTION_MS
 

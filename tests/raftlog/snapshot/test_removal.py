@@ -7,7 +7,7 @@ from tallymq.raftlog.snapshot.messages import Ack
 from tallymq.raftlog.snapshot.receiver import Phase
 from tallymq.raftlog.storage.keys import location_key, location_range, state_key
 from tests.raftlog.snapshot.pair import SETTINGS, SHARD, CrashError, Node, Pair2, check_equal, fill, is_done
-from tests.raftlog.snapshot.test_snapshot_crashes import Fuse, disarm
+from tests.support.raftlog.snapshot_crashes import Fuse, disarm
 
 
 def with_a_replica() -> Pair2:

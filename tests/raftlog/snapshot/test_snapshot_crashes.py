@@ -6,37 +6,13 @@ import pytest
 
 from tallymq.raftlog.snapshot.shard_snapshots import SnapshotSettings
 from tests.raftlog.snapshot.pair import SHARD, CrashError, Node, Pair2, check_equal, fill, is_done, started
+from tests.support.raftlog.snapshot_crashes import Fuse, disarm
 
 SMALL = SnapshotSettings(bytes_per_s=1 << 30, message_bytes=400, window_bytes=1_600, retry_ms=100, patience_ms=2_000)
 
 
 def everything_of(node: Node) -> tuple[str, int]:
     return node.state(), node.applied
-
-
-class Fuse:
-    """Crashes a node at its n-th step: a write or sync of its disk or store, or a sent message."""
-
-    def __init__(self, pair: Pair2, victim: str, moment: str, steps: int) -> None:
-        self._victim = victim
-        self._left = steps
-        node = pair.nodes[victim]
-        setattr(node.disk, moment, self.burn)
-        setattr(node.store, moment, self.burn)
-        setattr(pair, f"{moment}_send", self.burn)
-
-    def burn(self, what: str) -> None:
-        if what in "ab" and what != self._victim:
-            return
-        self._left -= 1
-        if self._left == 0:
-            raise CrashError
-
-
-def disarm(pair: Pair2) -> None:
-    pair.before_send = pair.after_send = lambda source: None
-    for node in pair.nodes.values():
-        node.disk.before = node.disk.after = node.store.before = node.store.after = lambda what: None
 
 
 def revive(pair: Pair2, victim: str, *, power: bool) -> Node:

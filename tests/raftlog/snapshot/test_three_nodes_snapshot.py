@@ -13,28 +13,9 @@ from tallymq.raftlog.storage.locations import decode_location
 from tallymq.raftlog.wal.records import HEADER_BYTES
 from tallymq.txn.model.types import MetadataChanged, Reference
 from tallymq.txn.queries import lookup
-from tests.raftlog.node.test_three_nodes import NAMES, Cluster, a_cluster
 from tests.raftlog.node.traffic import TOPIC, body_of, digest, stored
+from tests.support.raftlog.hosts import NAMES, a_cluster, filled, forget
 from tests.support.waiting import until
-
-
-async def filled(cluster: Cluster, count: int) -> None:
-    for shard in range(4):
-        await cluster.fill(shard, range(shard * 10_000, shard * 10_000 + count), 5_000 + shard)
-    await cluster.agree()
-
-
-async def forget(host: Host) -> None:
-    """Compact the Raft log of each of a node's shards up to its applied index."""
-    await host._upkeep.flush()
-    log = host._opened.log
-    for number in host.shards:
-        index = log.flushed(number)
-        term = log.term_at(number, index)
-        assert term is not None
-        log.drop_prefix(number, index, term, b"")
-        host._members[number].rebase()
-    host.wake()
 
 
 @pytest.mark.long

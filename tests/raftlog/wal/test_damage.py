@@ -15,12 +15,12 @@ from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
 from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.records import BLOCK_BYTES, HEADER_BYTES, Kind, encode_header, peek_header
 from tallymq.raftlog.wal.segments import parse_segment_name, segment_name
-from tests.raftlog.maintenance.test_scrubbing import location_of
-from tests.raftlog.wal.test_freeing import OneShard
 from tests.support.log_machine import Model, observed
 from tests.support.logs import append, apply_all, entries, finish_group_commit, open_log
 from tests.support.memory_disk import Content, MemoryDisk, MemoryFile
 from tests.support.memory_store import MemoryStore
+from tests.support.raftlog.bad_blocks import BadBlocks, BadFile, location_of
+from tests.support.raftlog.shards import OneShard
 
 
 def sealed_log(store: MemoryStore, *, flushed: bool) -> tuple[MemoryDisk, Model]:
@@ -90,27 +90,6 @@ def unopened(disk: MemoryDisk, bad: str) -> Callable[[str], MemoryFile]:
         return opened(name)
 
     return open_file
-
-
-class BadBlocks(MemoryDisk):
-    """A copy of a disk with one unreadable block. As in the kernel, any call that touches the block fails."""
-
-    def __init__(self, disk: MemoryDisk, name: str, block: int) -> None:
-        super().__init__({each: Content(bytes(content.data)) for each, content in disk.files.items()})
-        self.bad_content, self.bad_offset = self.files[name], block * BLOCK_BYTES
-
-    def file(self, content: Content) -> MemoryFile:
-        return BadFile(self, content) if content is self.bad_content else MemoryFile(self, content)
-
-
-class BadFile(MemoryFile):
-    number = errno.EIO
-
-    def read(self, offset: int, length: int) -> bytes:
-        data, bad = super().read(offset, length), cast(BadBlocks, self._disk).bad_offset
-        if offset < bad + BLOCK_BYTES and bad < offset + len(data):
-            raise OSError(self.number, os.strerror(self.number))
-        return data
 
 
 @pytest.mark.parametrize(

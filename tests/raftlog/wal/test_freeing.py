@@ -4,84 +4,15 @@ import pytest
 
 from tallymq.raftlog.apply.state_format import JUMPS_FORMAT, SPARSE_LOG_FORMAT, format_pair
 from tallymq.raftlog.errors import LogDamaged
-from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE, Reclaiming
-from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, encode_applied, state_key
+from tallymq.raftlog.maintenance.reclaiming import FREE_SHARE
+from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, encode_applied
 from tallymq.raftlog.wal.checkpoint import decode_checkpoint, encode_checkpoint
-from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import DISCARDED, Base
 from tallymq.raftlog.wal.segments import segment_name
-from tallymq.txn.model import keys
-from tallymq.txn.model.draft import encode
-from tallymq.txn.model.state import BodyState
 from tests.support.logs import append, finish_group_commit, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
-from tests.support.reclaim_machine import StoredState
-
-SEGMENT_BYTES = 32 * 1024
-BODY_BYTES = 3_000
-COUNT = 100
-
-
-class OneShard:
-    """A log of a hundred applied and flushed entries in about ten segments. `needed` holds the live ones."""
-
-    def __init__(self, *needed: int, live_share_max: float = 0.5, state_format: int = SPARSE_LOG_FORMAT) -> None:
-        self.disk, self.store = MemoryDisk(), PowerCutStore()
-        self.store.write([format_pair(state_format)])
-        self.log = open_log(self.disk, self.store, segment_bytes=SEGMENT_BYTES)
-        self.log.append_hard_state(0, 3, "node-b")
-        for number in range(COUNT):
-            append(self.log, 0, self.body(number + 1), term=3)
-            finish_group_commit(self.log)
-        for index in range(1, COUNT + 1):
-            pairs = [self.log.location_pair(0, index), (applied_key(0), encode_applied(index))]
-            if index in needed:
-                pairs.append((self.body_key(index), encode(BodyState(1))))
-            self.store.write(pairs)
-        self.log.applied(0, COUNT)
-        self.live_share_max = live_share_max
-        self.attach(self.log)
-        self.flush()
-
-    def attach(self, log: NodeLog) -> None:
-        self.log = log
-        states = {0: StoredState(self.store, 0)}
-        self.reclaiming = Reclaiming(log, self.store, states, self.live_share_max, self.drop_prefix)
-
-    def drop_prefix(self, shard: int, index: int) -> None:
-        self.log.drop_prefix(shard, index, 3, b"")
-
-    @staticmethod
-    def body(index: int) -> bytes:
-        return index.to_bytes(2, "big") * (BODY_BYTES // 2)
-
-    @staticmethod
-    def body_key(index: int) -> bytes:
-        return state_key(0, 0, keys.body_key(index))
-
-    def flush(self) -> list[str]:
-        if self.log._drafts:
-            finish_group_commit(self.log)
-        self.store.write(self.log.checkpoint_pairs({0: COUNT}))
-        self.store.flush()
-        self.log.flushes.completed()
-        names = self.log.flushes.detach()
-        self.log.flushes.remove(names)
-        return names
-
-    def reclaim(self, passes: int = 6) -> list[str]:
-        """Run passes and flushes, by default until nothing changes. Return the names of the deleted segments."""
-        gone: list[str] = []
-        for _ in range(passes):
-            while (more := self.reclaiming.step()) is not None:
-                if not more:
-                    finish_group_commit(self.log)
-            gone += self.flush()
-        return gone
-
-    def reopen(self) -> NodeLog:
-        return open_log(self.disk.killed(), self.store.at_batch(0), seed=9, segment_bytes=SEGMENT_BYTES)
+from tests.support.raftlog.shards import BODY_BYTES, COUNT, SEGMENT_BYTES, OneShard
 
 
 def test_dead_segments_are_deleted_oldest_first_and_the_next_start_succeeds() -> None:

@@ -15,11 +15,11 @@ from tallymq.raftlog.wal import high_mark
 from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.log import LogSettings, NodeLog
 from tallymq.raftlog.wal.records import BLOCK_BYTES
-from tests.raftlog.wal.test_losses import opened
 from tests.support.log_machine import PowerCutError
 from tests.support.logs import append, apply_all, entries, finish_group_commit
 from tests.support.memory_disk import Content, MemoryDisk
 from tests.support.memory_store import MemoryStore
+from tests.support.raftlog.shards import opened
 
 BODIES = [b"body %d" % number for number in range(7)]
 

@@ -14,9 +14,9 @@ from tallymq.raftlog.storage.locations import Location, encode_location
 from tallymq.raftlog.wal.payloads import DISCARDED, Base
 from tallymq.txn.model.keys import body_key
 from tallymq.txn.queries import lookup
-from tests.raftlog.wal.test_freeing import BODY_BYTES, COUNT, OneShard
 from tests.support.logs import append, finish_group_commit
 from tests.support.memory_store import MemoryStore
+from tests.support.raftlog.shards import BODY_BYTES, COUNT, OneShard
 
 SPAN = 10
 

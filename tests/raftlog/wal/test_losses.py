@@ -5,70 +5,21 @@ from random import Random
 import pytest
 
 from tallymq.raftlog.errors import BodyDamaged, LogDamaged
-from tallymq.raftlog.storage.disk import Disk
 from tallymq.raftlog.storage.keys import applied_key, checkpoint_key, encode_applied
-from tallymq.raftlog.storage.store import Store
 from tallymq.raftlog.wal.checkpoint import decode_checkpoint
-from tallymq.raftlog.wal.log import LogSettings, NodeLog
+from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.payloads import COUNTED_MAX
-from tallymq.raftlog.wal.reader import LogReader
-from tallymq.raftlog.wal.records import HEADER_BYTES, RAFT_KINDS, Kind, Record
-from tallymq.raftlog.wal.segments import Segments
+from tallymq.raftlog.wal.records import HEADER_BYTES, RAFT_KINDS, Kind
 from tests.support.logs import append, apply_all, finish_group_commit
 from tests.support.memory_disk import MemoryDisk
 from tests.support.memory_store import MemoryStore
-
-SHARDS = (0, 3, 7)
-
-
-def opened(disk: Disk, store: Store, seed: int, *, may_lose: bool = True, segment_bytes: int = 24 * 1024) -> NodeLog:
-    random = Random(seed)
-    return NodeLog.open(
-        disk,
-        store,
-        LogSettings(
-            draw_salt=lambda: random.getrandbits(64), segment_bytes=segment_bytes, may_lose=lambda shard: may_lose
-        ),
-    )
-
-
-def busy_log(store: MemoryStore) -> MemoryDisk:
-    """Return a sealed log of three shards in several segments, whose first entries are in the store."""
-    disk, random = MemoryDisk(), Random(3)
-    log = opened(disk, store, 1)
-    for number in range(14):
-        for shard in random.sample(SHARDS, random.randint(1, 3)):
-            if random.random() < 0.3:
-                log.append_hard_state(shard, number + 1, "b")
-            state = log.shard_state(shard)
-            if random.random() < 0.2 and state.last_index > 3:
-                log.append_truncate(shard, state.last_index)
-            append(log, shard, random.randbytes(random.choice((30, 300, 6_000))), term=number + 1)
-        finish_group_commit(log)
-        if number == 4:
-            for shard in SHARDS:
-                apply_all(log, store, shard, 1)
-            store.write(log.checkpoint_pairs({}))
-            log.flushes.completed()
-    log.close()
-    return disk
+from tests.support.raftlog.shards import SHARDS, busy_log, opened, places
 
 
 def observed(log: NodeLog, shard: int) -> tuple[object, ...]:
     state = log.shard_state(shard)
     indexes = range(state.base_index + 1, state.last_index + 1)
     return state.term, state.voted_for, state.base_index, [log.read_entry(shard, index) for index in indexes]
-
-
-def places(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:
-    """Return every record that recovery reads, with its segment."""
-    value = store.get(checkpoint_key())
-    assert value is not None
-    names = {int(name.split("-")[1], 16): name for name in disk.segment_names()}
-    return [
-        (names[found.segment], found.record)
-        for found in LogReader(Segments(disk, 4), decode_checkpoint(value)).records()
-    ]
 
 
 def expected_loss(disk: MemoryDisk, store: MemoryStore, place: int) -> set[int]:

@@ -5,10 +5,10 @@ import pytest
 from tallymq.raftlog.maintenance import entry_locations
 from tallymq.raftlog.storage.keys import applied_key, encode_applied, location_key
 from tallymq.raftlog.wal.payloads import Base
-from tests.raftlog.wal.test_freeing import COUNT, OneShard
 from tests.support.logs import append, entries, finish_group_commit, open_log
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
+from tests.support.raftlog.shards import COUNT, OneShard
 
 
 @pytest.mark.parametrize("page", [1, 8, COUNT])

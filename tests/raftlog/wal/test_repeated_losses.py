@@ -12,11 +12,11 @@ from tallymq.raftlog.wal.payloads import Position
 from tallymq.raftlog.wal.reader import LogReader
 from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind, Record
 from tallymq.raftlog.wal.segments import Segments
-from tests.raftlog.wal.test_damage import BadBlocks
-from tests.raftlog.wal.test_losses import SHARDS, busy_log, opened, places
 from tests.support.logs import append, apply_all, finish_group_commit
 from tests.support.memory_disk import MemoryDisk
 from tests.support.memory_store import MemoryStore
+from tests.support.raftlog.bad_blocks import BadBlocks
+from tests.support.raftlog.shards import SHARDS, busy_log, opened, places
 
 
 def group_commits_of(disk: MemoryDisk, store: MemoryStore) -> list[tuple[str, Record]]:

@@ -1,17 +1,10 @@
 """The methods for transactions and stored messages give the same results on a node and in memory."""
 
-import secrets
-
 import pytest
 
 from tallymq import AlreadyCommitted, Decision, Tally, exceptions
 from tallymq.memory import Broker
 from tests.support.waiting import wait_for
-
-
-@pytest.fixture
-def name():
-    return f"n-{secrets.token_hex(6)}"
 
 
 @pytest.fixture(params=["memory", "node"])

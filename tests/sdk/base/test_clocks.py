@@ -12,7 +12,7 @@ from tallymq import AsyncTally
 from tallymq._transport.clock import BrokerClock
 from tallymq.proto import admin_pb2
 from tallymq.service.server.node import now_ms
-from tests.service.running import SECONDS, Running, running
+from tests.support.service.running import SECONDS, Running, running
 
 WRONG_S = pytest.mark.parametrize("wrong_s", [-86_400, -900, 900, 86_400], ids=["-1 day", "-15 min", "15 min", "1 day"])
 

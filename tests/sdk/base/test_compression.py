@@ -4,7 +4,7 @@ import secrets
 import sqlite3
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import lz4.frame
 import pytest
@@ -18,8 +18,8 @@ from tallymq._runtime import flows
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tallymq.types import Decision
-from tests.sdk.brokers import Memory, Place, RealNode
-from tests.sdk.conftest import Bank
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.brokers import Place
 from tests.support.waiting import wait_for
 
 NAMES = pytest.mark.parametrize("name", ["zstd", "lz4"])
@@ -42,22 +42,6 @@ COMPRESS: dict[str, tuple[Callable[[bytes], bytes], ...]] = {
 
 def compressed(name: str, body: bytes, plain_bytes: int) -> messaging_pb2.Record:
     return messaging_pb2.Record(body=body, compression=NUMBERS[name], plain_bytes=plain_bytes)
-
-
-@pytest.fixture(params=["memory", "node"])
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
-    if request.param == "node":
-        yield RealNode(request.getfixturevalue("cluster"))
-        return
-    with Broker(make_topics=False, check_after_s=1.0, orphan_after_s=0.5) as broker:
-        yield Memory(broker)
-
-
-@pytest.fixture
-def topic(place: Place) -> str:
-    name = f"t-{secrets.token_hex(6)}"
-    place.create_topic(name)
-    return name
 
 
 def record_of(sent: Outgoing) -> messaging_pb2.Record:
@@ -116,20 +100,20 @@ def test_an_unknown_compression_is_rejected_at_once() -> None:
 
 
 @NAMES
-def test_handlers_get_what_was_published(place: Place, topic: str, bank: Bank, name: str) -> None:
+def test_handlers_get_what_was_published(backend: Place, backend_topic: str, bank: Bank, name: str) -> None:
     alone: list[Message] = []
     together: list[Message] = []
     path = bank("lilei")
-    with Tally(place.url, group="bank", checker=f"sqlite:///{path}", compression=name) as tally:
-        tally.consumer(topic, group="alone", concurrency=1)(alone.append)
-        tally.consumer(topic, group="together", concurrency=1, batch=10)(together.extend)
-        tally.publish(topic, {"text": TEXT}, key="k")
+    with Tally(backend.url, group="bank", checker=f"sqlite:///{path}", compression=name) as tally:
+        tally.consumer(backend_topic, group="alone", concurrency=1)(alone.append)
+        tally.consumer(backend_topic, group="together", concurrency=1, batch=10)(together.extend)
+        tally.publish(backend_topic, {"text": TEXT}, key="k")
         connection = sqlite3.connect(path)
         with tally.transaction(connection) as tx:
-            tx.publish(topic, TEXT, key="k")
+            tx.publish(backend_topic, TEXT, key="k")
         connection.close()
-        tally.prepare(topic, PLAIN, key="k").commit()
-        tally.publish(topic, b"small", key="k")
+        tally.prepare(backend_topic, PLAIN, key="k").commit()
+        tally.publish(backend_topic, b"small", key="k")
         tally.start()
         wait_for("all", lambda: len(alone) == len(together) == 4)
     for seen in (alone, together):
@@ -138,7 +122,7 @@ def test_handlers_get_what_was_published(place: Place, topic: str, bank: Bank, n
 
 
 def test_a_handlers_batch_is_limited_by_its_decompressed_size(
-    place: Place, topic: str, monkeypatch: pytest.MonkeyPatch
+    backend: Place, backend_topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(consumer, "BATCH_BYTES_MAX", 2 * len(PLAIN))
     threads: list[str] = []
@@ -149,10 +133,10 @@ def test_a_handlers_batch_is_limited_by_its_decompressed_size(
 
     monkeypatch.setattr(received, "plain_body", plain_body_and_note)
     batches: list[list[bytes]] = []
-    with Tally(place.url, compression="zstd") as tally:
+    with Tally(backend.url, compression="zstd") as tally:
         for number in range(9):
-            tally.publish(topic, b"%d" % number + PLAIN[1:], key="k")
-        tally.consumer(topic, group="readers", concurrency=1, batch=10)(
+            tally.publish(backend_topic, b"%d" % number + PLAIN[1:], key="k")
+        tally.consumer(backend_topic, group="readers", concurrency=1, batch=10)(
             lambda messages: batches.append([message.body[:1] for message in messages])
         )
         tally.start()
@@ -160,41 +144,41 @@ def test_a_handlers_batch_is_limited_by_its_decompressed_size(
     assert [first for batch in batches for first in batch] == [b"%d" % number for number in range(9)]
     assert max(map(len, batches)) <= 2
     # Decompression runs in the worker's thread, because the event loop must keep extending leases.
-    assert all(name.startswith(f"tallymq-{topic}") for name in threads)
+    assert all(name.startswith(f"tallymq-{backend_topic}") for name in threads)
 
 
 @NAMES
 def test_a_body_that_does_not_decompress_becomes_a_dead_letter_and_blocks_nothing(
-    place: Place, topic: str, name: str
+    backend: Place, backend_topic: str, name: str
 ) -> None:
     seen: list[Message] = []
-    with Tally(place.url) as tally:
-        tally.consumer(topic, group="readers", concurrency=1, batch=10, retry=Retry(1))(seen.extend)
+    with Tally(backend.url) as tally:
+        tally.consumer(backend_topic, group="readers", concurrency=1, batch=10, retry=Retry(1))(seen.extend)
         for body in (b"damaged", COMPRESS[name][0](PLAIN)):
             record = compressed(name, body, len(PLAIN)).SerializeToString()
-            tally._drive(flows.publish(Outgoing(topic, b"", record), 30))
+            tally._drive(flows.publish(Outgoing(backend_topic, b"", record), 30))
         tally.start()
         wait_for("the good one", lambda: seen)
-        wait_for("the dead letter", lambda: place.dead_letters(topic, "readers"))
+        wait_for("the dead letter", lambda: backend.dead_letters(backend_topic, "readers"))
     assert [message.body for message in seen] == [PLAIN]
-    ((_queue, _offset, attempts, reason),) = place.dead_letters(topic, "readers")
+    ((_queue, _offset, attempts, reason),) = backend.dead_letters(backend_topic, "readers")
     assert (attempts, reason.startswith("DecodeError: The body does not decompress")) == (1, True)
 
 
-def test_a_check_sees_what_was_published(place: Place, topic: str) -> None:
+def test_a_check_sees_what_was_published(backend: Place, backend_topic: str) -> None:
     asked: list[HalfMessage] = []
 
-    with Tally(place.url, group="bank", compression="zstd") as tally:
+    with Tally(backend.url, group="bank", compression="zstd") as tally:
 
-        @tally.check(topic)
+        @tally.check(backend_topic)
         def decide(half: HalfMessage) -> Decision:
             asked.append(half)
             return Decision.COMMIT
 
-        tally.prepare(topic, TEXT)
+        tally.prepare(backend_topic, TEXT)
 
         def look() -> bool:
-            place.pass_time(1.0)
+            backend.pass_time(1.0)
             return bool(asked)
 
         wait_for("the check", look)

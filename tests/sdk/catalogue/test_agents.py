@@ -2,11 +2,11 @@
 
 import pytest
 
-from tests.conftest import AGENTS_FOLDER
 from tests.sdk.catalogue.agents import AGENTS
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.generated import Generated
 from tests.sdk.catalogue.refusals import IN_C
+from tests.support.paths import AGENTS_FOLDER
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_agents, pytest.mark.needs_mysqlclient]
 

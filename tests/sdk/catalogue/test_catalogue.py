@@ -9,11 +9,13 @@ import pytest
 from packaging.version import Version
 
 from tests.compatibility.releases import VERSION_0_2, run_python
-from tests.conftest import OLDEST_DRIVERS, RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import IN_C, REFUSALS, SEE_STATEMENTS, fails_loudly, is_out_of_sight, refusal_of
+from tests.support.paths import OLDEST_DRIVERS
+from tests.support.releases import RELEASES
+from tests.support.seeds import SAMPLE_SEED
 
 pytestmark = pytest.mark.long
 

@@ -8,11 +8,12 @@ from hypothesis import find, settings
 from hypothesis import strategies as st
 
 from tests.compatibility.releases import VERSION_0_2
-from tests.conftest import RELEASES, SAMPLE_SEED
 from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import IN_C, allowed_errors, fails_loudly, overwrites_index
+from tests.support.releases import RELEASES
+from tests.support.seeds import SAMPLE_SEED
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 

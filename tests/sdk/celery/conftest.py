@@ -1,9 +1,14 @@
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.orm import sessionmaker
 
+from tallymq import Tally
 from tallymq.celery import broker, notices
+from tests.sdk.celery.program import create_app
 from tests.sdk.celery.workers import Processes
+from tests.support.sdk.celery import Base, Shop
 
 
 @pytest.fixture(autouse=True)
@@ -19,3 +24,38 @@ def close_clients():
 def processes(tmp_path):
     with closing(Processes(tmp_path)) as made:
         yield made
+
+
+@pytest.fixture
+def tally(place):
+    with Tally(place.url) as made:
+        yield made
+
+
+@pytest.fixture
+def connect(place, tally):
+    """Return a function that gives an app and a connection, with these transport options."""
+    with ExitStack() as stack:
+
+        def make(**options):
+            options = {"client": tally, "backoff": "1ms", **options}
+            app = create_app({"broker_url": f"tally+{place.url}", "broker_transport_options": options})
+            return stack.enter_context(app), stack.enter_context(app.connection())
+
+        yield make
+
+
+@pytest.fixture(params=["half", "outbox"])
+def shop_client(request, place, path):
+    with Tally(place.url, group="shop", checker=f"sqlite:///{path}", mode=request.param) as made:
+        yield made
+
+
+@pytest.fixture
+def shop(place, shop_client, path):
+    engine = create_engine(f"sqlite:///{path}")
+    Base.metadata.create_all(engine)
+    made = Shop(place, shop_client, sessionmaker(engine))
+    with made.app, made.connection:
+        yield made
+    engine.dispose()

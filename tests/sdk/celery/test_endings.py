@@ -8,8 +8,8 @@ from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import Tally
 from tallymq.celery import InboxTask
-from tests.sdk.celery.test_sessions import DEBIT, Base, Order, Shop
-from tests.sdk.conftest import ask, balance
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.celery import DEBIT, Base, Order, Shop
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 
 from tallymq import Tally
 from tests.sdk.celery.workers import EXAMPLE, WAIT_S
-from tests.sdk.conftest import ask
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import ask
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.needs_fork

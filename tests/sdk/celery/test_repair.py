@@ -6,18 +6,18 @@ from sqlalchemy import text
 
 from tallymq.celery import InboxTask
 from tallymq.celery.request import InboxRequest
-from tests.sdk.celery.test_sessions import DEBIT, shop, tally  # noqa: F401 - fixtures
-from tests.sdk.conftest import ask, balance
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.celery import DEBIT
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.sample(1, rest="long")
 
 
 @pytest.fixture
-def repair(tally, path):  # noqa: F811 - a fixture
+def repair(shop_client, path):
     def run(**options):
-        wait_for("the acknowledgements", lambda: not tally.admin.describe_group("celery").lag)
-        return tally.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", repair=True, **options)
+        wait_for("the acknowledgements", lambda: not shop_client.admin.describe_group("celery").lag)
+        return shop_client.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", repair=True, **options)
 
     return run
 
@@ -31,7 +31,7 @@ def lose(sessions, ids):
         session.execute(text("DELETE FROM tallymq_inbox WHERE message_id = :id"), [{"id": each} for each in ids])
 
 
-def test_plain_and_revoked_tasks_are_not_run_again(shop, repair, path):  # noqa: F811 - a fixture
+def test_plain_and_revoked_tasks_are_not_run_again(shop, repair, path):
     @shop.app.task(name="mail", shared=False)
     def mail():
         pass
@@ -53,7 +53,7 @@ def test_plain_and_revoked_tasks_are_not_run_again(shop, repair, path):  # noqa:
     assert sum(each.messages for each in found.unchecked if each.reason == "no_inbox") == 2
 
 
-def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repair, path):  # noqa: F811 - a fixture
+def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repair, path):
     debit = shop.debit()
 
     @shop.app.task(base=InboxTask, name="order", shared=False)
@@ -72,7 +72,7 @@ def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repa
 
 
 @pytest.mark.parametrize("how", ["delay", "retry"])
-def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, place, path, how):  # noqa: F811 - a fixture
+def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, place, path, how):
     retries = []
 
     @shop.app.task(name="mail", shared=False)
@@ -104,7 +104,7 @@ def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repai
 
 
 @pytest.mark.parametrize("how", ["chain", "link"])
-def test_a_repair_applies_each_task_of_a_canvas_once_and_holds_none(shop, repair, path, how):  # noqa: F811 - a fixture
+def test_a_repair_applies_each_task_of_a_canvas_once_and_holds_none(shop, repair, path, how):
     debit = shop.debit()
     (debit.si(1) | debit.si() if how == "chain" else debit.si(1).set(link=debit.si())).delay()
     shop.finish(3)
@@ -114,7 +114,7 @@ def test_a_repair_applies_each_task_of_a_canvas_once_and_holds_none(shop, repair
     assert (balance(path), repair().lost, shop.sent()) == (996, 0, [])
 
 
-def test_a_chain_that_only_the_repair_starts_is_held_also_after_a_retry(shop, repair, path):  # noqa: F811 - a fixture
+def test_a_chain_that_only_the_repair_starts_is_held_also_after_a_retry(shop, repair, path):
     debit, chains = shop.debit(), []
 
     @shop.app.task(base=InboxTask, name="order", shared=False)
@@ -132,7 +132,7 @@ def test_a_chain_that_only_the_repair_starts_is_held_also_after_a_retry(shop, re
     assert balance(path) == 1_000
 
 
-def test_a_task_that_runs_again_for_its_savepoint_sends_under_the_same_ids(shop, repair, path):  # noqa: F811 - a fixture
+def test_a_task_that_runs_again_for_its_savepoint_sends_under_the_same_ids(shop, repair, path):
     debit = shop.debit()
 
     @shop.app.task(base=InboxTask, bind=True, name="order", shared=False)

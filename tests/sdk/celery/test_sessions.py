@@ -8,11 +8,10 @@ from contextlib import suppress
 
 import pytest
 from celery import Celery, chord, states
-from celery.app.trace import build_tracer
 from kombu.utils.imports import symbol_by_name
 from sqlalchemy import create_engine, event, select, text
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session, sessionmaker
+from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import Tally
 from tallymq._pruning import upkeep
@@ -20,84 +19,10 @@ from tallymq.celery import InboxTask, topics
 from tallymq.celery.payloads import PLACE, Place
 from tallymq.celery.sqlalchemy import Sessions
 from tallymq.memory import Broker
-from tests.sdk.celery.test_transport import consume
-from tests.sdk.conftest import ask, balance
-from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
 from tests.support.ports import free_port
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.celery import DEBIT, Order, Shop, consume
 from tests.support.waiting import wait_for
-
-DEBIT = text("UPDATE account SET balance = balance - 1")
-
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Order(Base):
-    __tablename__ = "orders"
-    id: Mapped[int] = mapped_column(primary_key=True)
-    paid: Mapped[bool] = mapped_column(default=False)
-
-
-class Shop:
-    def __init__(self, place, tally, sessions):
-        self.sessions = sessions
-        self.app = Celery(broker=f"tally+{place.url}", set_as_current=False)
-        self.app.conf.broker_transport_options = {"transactional": Sessions(tally, sessions)}
-        self.connection = self.app.connection()
-        self.take = consume(self.connection)
-
-    def sent(self):
-        """Return the names of the tasks that were sent. The last goes the way of a transaction, behind the others."""
-        with self.sessions.begin():
-            self.app.send_task("end")
-        return sorted(iter(lambda: self.take().headers["task"], "end"))
-
-    def run(self, message):
-        """Run a task as a worker's pool does."""
-        task, (arguments, named, canvas) = self.app.tasks[message.headers["task"]], message.decode()
-        request = {
-            **message.headers,
-            **canvas,
-            "properties": message.properties,
-            "delivery_info": message.delivery_info,
-        }
-        return build_tracer(task.name, task, app=self.app)(request["id"], arguments, named, request)
-
-    def debit(self):
-        """Return an InboxTask that returns the balance, after as many retries as it is told."""
-
-        @self.app.task(base=InboxTask, bind=True, name="debit", shared=False)
-        def debit(task, retries=0):
-            task.db.execute(DEBIT)
-            if task.request.retries < retries:
-                raise task.retry(countdown=0)
-            return task.db.scalar(text("SELECT balance FROM account"))
-
-        return debit
-
-    def finish(self, count):
-        """Run and acknowledge this many messages, and return the last."""
-        for _ in range(count):
-            self.run(message := self.take())
-            message.ack()
-        return message
-
-
-@pytest.fixture(params=["half", "outbox"])
-def tally(request, place, path):
-    with Tally(place.url, group="shop", checker=f"sqlite:///{path}", mode=request.param) as made:
-        yield made
-
-
-@pytest.fixture
-def shop(place, tally, path):
-    engine = create_engine(f"sqlite:///{path}")
-    Base.metadata.create_all(engine)
-    made = Shop(place, tally, sessionmaker(engine))
-    with made.app, made.connection:
-        yield made
-    engine.dispose()
 
 
 def test_a_task_is_sent_if_and_only_if_its_session_commits(shop):
@@ -166,9 +91,9 @@ def test_a_session_that_was_begun_in_another_context_carries_tasks_once_it_is_us
     assert shop.sent() == []
 
 
-async def test_concurrent_async_sessions_each_carry_their_own_tasks(place, tally, path):
+async def test_concurrent_async_sessions_each_carry_their_own_tasks(place, shop_client, path):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
-    shop, both = Shop(place, tally, async_sessionmaker(engine)), asyncio.Barrier(2)
+    shop, both = Shop(place, shop_client, async_sessionmaker(engine)), asyncio.Barrier(2)
 
     async def request(name):
         with suppress(KeyError):
@@ -220,10 +145,10 @@ def test_an_inbox_task_follows_the_guard_of_its_client(place, path):
     engine.dispose()
 
 
-def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, tally, place, path):
+def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, shop_client, place, path):
     def reconcile(**options):
-        wait_for("the acknowledgements", lambda: not tally.admin.describe_group("celery").lag)
-        return tally.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", **options)
+        wait_for("the acknowledgements", lambda: not shop_client.admin.describe_group("celery").lag)
+        return shop_client.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", **options)
 
     debit = shop.debit()
     debit.apply_async([1], task_id="sent twice")

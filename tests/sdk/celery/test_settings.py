@@ -12,10 +12,10 @@ from kombu.utils import json
 
 from tallymq import ConfigurationError, Tally, Tls
 from tallymq.celery.endpoint import Endpoint, endpoint_of
-from tests.sdk.celery.test_transport import connect, consume, tally  # noqa: F401 - fixtures
-from tests.sdk.transport.test_credentials import KEY
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster
+from tests.support.sdk.celery import consume
+from tests.support.sdk.channels import KEY
 from tests.support.waiting import DEADLINE_S
 
 URL = "tally://127.0.0.1:1"
@@ -66,7 +66,7 @@ def test_an_unused_argument_is_warned_of_once(arguments, name, caplog):
     assert caplog.text.count(name) == 1
 
 
-def test_unused_options_and_queue_arguments_are_warned_of(connect, caplog):  # noqa: F811
+def test_unused_options_and_queue_arguments_are_warned_of(connect, caplog):
     app, _connection = connect(visibility_timeout=60)
     queue = Queue("mail", message_ttl=5, max_priority=10, queue_arguments={"x-dead-letter-exchange": "dead"})
     app.send_task("add", queue=queue)

@@ -4,52 +4,18 @@ import subprocess
 import sys
 import threading
 import uuid
-from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
-from tallymq import ConfigurationError, Tally
+from tallymq import ConfigurationError
 from tallymq.celery import mailboxes
 from tallymq.celery.window import Window
-from tests.sdk.celery.program import create_app
 from tests.support.ports import free_port
+from tests.support.sdk.celery import consume
 from tests.support.waiting import DEADLINE_S, wait_for
-
-
-@pytest.fixture
-def tally(place):
-    with Tally(place.url) as made:
-        yield made
-
-
-@pytest.fixture
-def connect(place, tally):
-    """Return a function that gives an app and a connection, with these transport options."""
-    with ExitStack() as stack:
-
-        def make(**options):
-            options = {"client": tally, "backoff": "1ms", **options}
-            app = create_app({"broker_url": f"tally+{place.url}", "broker_transport_options": options})
-            return stack.enter_context(app), stack.enter_context(app.connection())
-
-        yield make
-
-
-def consume(connection, queue="celery", **options):
-    """Start a consumer, and return a function that waits for its next message."""
-    received = []
-    queue = Queue(queue) if isinstance(queue, str) else queue
-    connection.Consumer([queue], on_message=received.append, accept=["json", "pickle"], **options).consume()
-
-    def take():
-        while not received:
-            connection.drain_events(timeout=DEADLINE_S)
-        return received.pop(0)
-
-    return take
 
 
 @pytest.mark.long

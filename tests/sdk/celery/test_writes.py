@@ -15,8 +15,7 @@ from tallymq import Tally
 from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq.celery import InboxTask
 from tallymq.databases.schema import statements
-from tests.sdk.celery.test_sessions import Order, Shop
-from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
+from tests.support.sdk.celery import Order, Shop
 
 MYSQL = pytest.param("mysql", marks=[pytest.mark.long, pytest.mark.needs_mariadb])
 ASYNC_DRIVERS = {"sqlite": "aiosqlite", "postgresql": "asyncpg", "mysql": "aiomysql"}

@@ -11,22 +11,12 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Message, Reject, Retry, Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask, balance
+from tests.support.sdk.consuming import all_acknowledged
 from tests.support.waiting import wait_for
 
 CONSUMER = Path(__file__).parents[1] / "consumer_program.py"
-
-
-def group_queues(cluster: Cluster, group: str) -> list[admin_pb2.GroupQueue]:
-    with grpc.insecure_channel(cluster.nodes[0].client_address) as channel:
-        reply = admin_pb2_grpc.AdminStub(channel).GetGroup(admin_pb2.GetGroupRequest(name=group), timeout=30)
-    return list(reply.group.queues)
-
-
-def all_acknowledged(cluster: Cluster, group: str, topic: str) -> bool:
-    queues = [queue for queue in group_queues(cluster, group) if queue.topic == topic]
-    return bool(queues) and all(queue.floor_offset == queue.end_offset for queue in queues)
 
 
 @pytest.mark.long

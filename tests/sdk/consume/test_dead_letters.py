@@ -7,37 +7,14 @@ import pytest
 
 from tallymq import ConfigurationError, Tally, exceptions
 from tallymq._base.dead_letters import Walk
-from tallymq.memory import Broker
 from tallymq.proto import admin_pb2 as pb
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.support.waiting import wait_for
-
-
-@pytest.fixture(params=["memory", "node"])
-def tally(request):
-    with Broker() as broker:
-        url = broker.url if request.param == "memory" else request.getfixturevalue("cluster").url
-        with Tally(url, compression="zstd") as client:
-            yield client
-
-
-def take(tally, topic, group, count, reason=None):
-    """Receive messages, and reject them if there is a reason or else acknowledge them."""
-    taken = []
-    for message in tally.receive(topic, group=group, limit=count):
-        taken.append(message)
-        message.ack() if reason is None else message.reject(reason(message))
-    return taken
+from tests.support.sdk.consuming import take, wait_dead
 
 
 def kill(tally, topic, group, count):
     ids = [tally.publish(topic, {"n": n, "pad": "x" * 2_000}, key=f"k{n % 3}").id for n in range(count)]
     take(tally, topic, group, count, lambda message: "odd" if message.json()["n"] % 2 else "even")
     return ids
-
-
-def wait_dead(tally, topic, group, count):
-    wait_for("the dead letters", lambda: len(tally.admin.list_dead_letters(group, topic)) == count or None)
 
 
 def test_dead_letters_are_listed_and_redriven_for_their_group_only(tally):
@@ -87,7 +64,7 @@ def test_a_run_repeats_no_call_and_passes_over_what_dies_again(place):
         assert len(place.messages("t")) == 3
 
 
-def test_the_command_line(cluster, topic, bare):  # noqa: F811
+def test_the_command_line(cluster, topic, bare):
     def run(verb, *words):
         return bare("--server", cluster.addresses, "-o", "json", "dead-letter", verb, topic, topic, *words)
 

@@ -10,16 +10,17 @@ import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
 from tallymq._consume.group_commit import GroupCommit
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, done, raise_if
-from tests.sdk.databases.test_adapters import WAIT_S, Running, kit, publish  # noqa: F401 - a fixture
+from tests.support.sdk import adapters, drivers
+from tests.support.sdk.adapter_clients import Running, publish
+from tests.support.sdk.adapters import ADD, done, raise_if
 from tests.support.traces import recorded
+from tests.support.waiting import WAIT_S
 
 ONCE = Retry(1, "1s")
 
 
 @pytest.mark.sample(7)
-async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place):  # noqa: F811 - a fixture
+async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place):
     place.create_topic("transfers", 1, order="key")
     tally = kit.client(place.url, group="bank-b", checker=kit.where, inbox=kit.sessions or kit.where)
     calls = []
@@ -43,8 +44,8 @@ async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place
     assert (kit.bank.balance(), len(place.transactions())) == (1_095, 3)
 
 
-@pytest.mark.parametrize("kit", adapters.SQLITE, indirect=True)
-async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(kit, place, caplog):  # noqa: F811 - a fixture
+@pytest.mark.parametrize("kit", drivers.SQLITE, indirect=True)
+async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(kit, place, caplog):
     place.create_topic("transfers", 1)
     tally = kit.client(place.url, inbox=kit.sessions or kit.where)
 
@@ -65,7 +66,7 @@ async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(ki
 
 
 @pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
-async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit, place, caplog):  # noqa: F811 - a fixture
+async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit, place, caplog):
     place.create_topic("transfers", 1)
     tally = kit.client(place.url, inbox=kit.sessions or kit.where)
 

@@ -8,7 +8,7 @@ import aiosqlite
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Decision, Retry, Tally
-from tests.sdk.conftest import balance
+from tests.support.sdk.banks import balance
 from tests.support.waiting import until, wait_for
 
 

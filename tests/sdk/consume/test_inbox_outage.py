@@ -14,15 +14,18 @@ from django.db import connections
 from tallymq import Message, Retry, Tally
 from tallymq._consume import inbox_outage
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, done
-from tests.sdk.conftest import Bank
-from tests.sdk.databases.test_adapters import NAMES, WAIT_S, Running, bank_of, publish
-from tests.sdk.databases.test_django import MARIADB, POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.runtime.test_shutdown import GIVEN_UP, LONG_LEASE_S, attempts_seen
 from tests.support.nodes import Cluster
+from tests.support.sdk import adapters, drivers
+from tests.support.sdk.adapter_clients import Running, publish
+from tests.support.sdk.adapters import ADD, bank_of, done
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.consuming import GIVEN_UP, LONG_LEASE_S, attempts_seen
+from tests.support.sdk.django import DjangoBank
+from tests.support.sdk.driver_params import MARIADB, POSTGRES, USUAL_ADAPTERS
 from tests.support.servers import Postgres, Server
-from tests.support.waiting import until, wait_for
+from tests.support.waiting import WAIT_S, until, wait_for
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 AWAY = "is unreachable; messages wait"
 ONCE = Retry(1, "1s")
@@ -80,32 +83,30 @@ async def test_a_database_outage_uses_no_attempts(
     await kit.close()
 
 
-@pytest.mark.parametrize("world", [POSTGRES], indirect=True)
+@pytest.mark.parametrize("django_bank", [POSTGRES], indirect=True)
 def test_a_django_database_outage_uses_no_attempts(
-    world: World,  # noqa: F811 - fixtures
-    postgres: Postgres,  # noqa: F811 - fixtures
-    caplog: pytest.LogCaptureFixture,
+    django_bank: DjangoBank, postgres: Postgres, caplog: pytest.LogCaptureFixture
 ) -> None:
     from tallymq.django import consumer
 
     @consumer("transfers", group="bank-b", retry=ONCE, concurrency=1)
     def credit(message: Message, db: Any) -> None:
-        with connections[world.alias].cursor() as cursor:
+        with connections[django_bank.alias].cursor() as cursor:
             cursor.execute("UPDATE account SET balance = balance + %s", [message.json()])
 
-    world.tally.publish("transfers", 1)
-    world.tally.start()
-    world.place.wait_until_idle(WAIT_S)
+    django_bank.tally.publish("transfers", 1)
+    django_bank.tally.start()
+    django_bank.place.wait_until_idle(WAIT_S)
     postgres.kill()
-    connections[world.alias].close()
+    connections[django_bank.alias].close()
     for amount in (2, 4):
-        world.tally.publish("transfers", amount)
+        django_bank.tally.publish("transfers", amount)
     wait_for("the outage noticed", lambda: AWAY in caplog.text)
     postgres.start()
     postgres.wait_ready()
-    world.place.wait_until_idle(WAIT_S)
-    assert world.place.dead_letters("transfers", "bank-b") == []
-    assert world.balance() == 1_007
+    django_bank.place.wait_until_idle(WAIT_S)
+    assert django_bank.place.dead_letters("transfers", "bank-b") == []
+    assert django_bank.balance() == 1_007
 
 
 def kill_own_connection(dialect: str) -> str:
@@ -113,7 +114,7 @@ def kill_own_connection(dialect: str) -> str:
     return "KILL CONNECTION_ID()" if dialect == "mysql" else "SELECT pg_terminate_backend(pg_backend_pid())"
 
 
-@pytest.mark.parametrize("name", NAMES[len(adapters.SQLITE) :])
+@pytest.mark.parametrize("name", USUAL_ADAPTERS[len(drivers.SQLITE) :])
 @pytest.mark.sample(8)
 async def test_a_lost_connection_uses_no_attempt_unless_the_message_always_causes_it(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
@@ -146,7 +147,7 @@ async def test_a_lost_connection_uses_no_attempt_unless_the_message_always_cause
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("batch", [0, 2])
-def test_a_message_that_breaks_every_connection_is_the_only_dead_letter(postgres: Postgres, batch: int) -> None:  # noqa: F811 - fixtures
+def test_a_message_that_breaks_every_connection_is_the_only_dead_letter(postgres: Postgres, batch: int) -> None:
     """Like a message that crashes the database. The others stay in their handlers until it has struck four times."""
     own = adapters.postgres_bank(postgres)
     own.prepare()
@@ -177,8 +178,8 @@ def test_a_message_that_breaks_every_connection_is_the_only_dead_letter(postgres
     assert own.balance() == 1_007
 
 
-@pytest.mark.parametrize("world", [POSTGRES, MARIADB], indirect=True)
-def test_a_lost_django_connection_uses_no_attempt(world: World) -> None:  # noqa: F811 - fixtures
+@pytest.mark.parametrize("django_bank", [POSTGRES, MARIADB], indirect=True)
+def test_a_lost_django_connection_uses_no_attempt(django_bank: DjangoBank) -> None:
     from tallymq.django import consumer
 
     calls = []
@@ -186,14 +187,14 @@ def test_a_lost_django_connection_uses_no_attempt(world: World) -> None:  # noqa
     @consumer("transfers", group="bank-b", retry=ONCE, concurrency=1)
     def debit(message: Message, db: Any) -> None:
         calls.append(message.attempt)
-        world.take()
+        django_bank.take()
         if len(calls) == 1:
-            world.ask(kill_own_connection(db.vendor))
+            django_bank.ask(kill_own_connection(db.vendor))
 
-    world.tally.publish("transfers", 1)
-    world.tally.start()
-    world.place.wait_until_idle(WAIT_S)
-    assert (calls, world.balance()) == ([1, 1], 900)
+    django_bank.tally.publish("transfers", 1)
+    django_bank.tally.start()
+    django_bank.place.wait_until_idle(WAIT_S)
+    assert (calls, django_bank.balance()) == ([1, 1], 900)
 
 
 class Moody:
@@ -261,7 +262,7 @@ def test_what_waits_for_the_database_is_released_when_the_client_closes(
 
 
 @pytest.mark.needs_postgres
-def test_a_message_whose_transaction_cannot_begin_blocks_no_other(postgres: Postgres) -> None:  # noqa: F811 - fixtures
+def test_a_message_whose_transaction_cannot_begin_blocks_no_other(postgres: Postgres) -> None:
     """A paused consumer holds this message's inbox row. The database is available for all other messages."""
     own = adapters.postgres_bank(postgres)
     own.prepare()

@@ -10,7 +10,7 @@ import pytest
 from tallymq import AsyncTally, Tally
 from tallymq._consume import buffer
 from tallymq._consume.isolation import Isolation
-from tests.sdk.brokers import RealNode
+from tests.support.sdk.brokers import RealNode
 from tests.support.waiting import until, wait_for
 
 POISONED = Path(__file__).parents[1] / "poisoned_program.py"

@@ -17,8 +17,8 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._inbox.sql import key_locks
 from tallymq.databases.schema import statements
 from tallymq.memory import Broker
-from tests.sdk.conftest import Bank, ask, balance
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask, balance
 from tests.support.servers import MariaDb
 from tests.support.waiting import suspend, wait_for
 

@@ -10,7 +10,7 @@ from tallymq._consume.failures import FailedKeys
 from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
-from tests.sdk.conftest import Bank, ask
+from tests.support.sdk.banks import Bank, ask
 
 TOPIC = "balances"
 COUNT = 12

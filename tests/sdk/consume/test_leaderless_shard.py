@@ -9,7 +9,7 @@ from tallymq import AsyncTally, Message
 from tallymq._consume import leases
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tallymq.proto.bounds import LEASE_MS_MIN
-from tests.sdk.transport.test_routes import serving
+from tests.support.sdk.fake_nodes import serving
 from tests.support.waiting import until
 
 TOPIC = "transfers"

@@ -10,8 +10,7 @@ from tallymq import Tally
 from tallymq._base.dead_letters import Walk
 from tallymq._base.records import queue_of_key
 from tallymq.proto import admin_pb2 as pb
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk.consume.test_dead_letters import take, tally, wait_dead  # noqa: F401 - a fixture
+from tests.support.sdk.consuming import take, wait_dead
 
 
 def bury(client, topic, *keys, **options):
@@ -32,7 +31,7 @@ def verdicts(client, topic):
 
 
 @pytest.mark.parametrize("order", ["key", None])
-def test_a_redrive_warns_of_overtaken_letters_or_leaves_them_out(tally, order, caplog):  # noqa: F811
+def test_a_redrive_warns_of_overtaken_letters_or_leaves_them_out(tally, order, caplog):
     admin, topic = tally.admin, new_topic(tally, order=order)
     handled, waiting, delayed, _ = bury(tally, topic, "handled", "waiting", "delayed", "alone")
     tally.publish(topic, "new", key="handled")
@@ -57,7 +56,7 @@ def test_a_redrive_warns_of_overtaken_letters_or_leaves_them_out(tally, order, c
     assert [each in caplog.text for each in (handled, waiting, delayed)] == [True, True, False]
 
 
-def test_a_message_that_the_group_filters_does_not_overtake(tally):  # noqa: F811
+def test_a_message_that_the_group_filters_does_not_overtake(tally):
     topic = new_topic(tally, order="key")
     tally.admin.create_group(topic)
     tally.admin.update_group(topic, topic=topic, tags="wanted")
@@ -67,7 +66,7 @@ def test_a_message_that_the_group_filters_does_not_overtake(tally):  # noqa: F81
     assert verdicts(tally, topic) == {"a": "no", "b": "yes"}
 
 
-def test_a_message_of_another_priority_overtakes(tally):  # noqa: F811
+def test_a_message_of_another_priority_overtakes(tally):
     topic = new_topic(tally, priority=True, queues=2)
     tally.publish(topic, "earlier", key="b", priority=9)
     take(tally, topic, topic, 1)
@@ -94,7 +93,7 @@ def test_a_message_in_an_added_queue_overtakes(cluster, order):
         assert verdicts(client, topic) == {first: "yes", second: "no"}
 
 
-def test_the_command_line_and_its_advice(cluster, topic, bare):  # noqa: F811
+def test_the_command_line_and_its_advice(cluster, topic, bare):
     def run(*words, output="json"):
         return bare("--server", cluster.addresses, "-o", output, *words)
 

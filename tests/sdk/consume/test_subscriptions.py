@@ -6,7 +6,6 @@ from tallymq import Retry, Tally
 from tallymq._consume.leases import LeaseCalls
 from tallymq.exceptions import Refused
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.memory.test_conformance import place, topic  # noqa: F401 - fixtures
 from tests.support.waiting import wait_for
 
 
@@ -14,17 +13,18 @@ def fail(_message):
     raise LookupError
 
 
-def test_each_topic_of_a_group_has_its_own_retry_policy(place, topic):  # noqa: F811
-    other = f"{topic}-other"
-    place.create_topic(other)
-    with Tally(place.url) as tally:
-        tally.consumer(topic, group=topic, retry=Retry(3, "1ms"))(fail)
-        tally.consumer(other, group=topic, retry=Retry(1))(fail)
+def test_each_topic_of_a_group_has_its_own_retry_policy(backend, backend_topic):
+    other = f"{backend_topic}-other"
+    backend.create_topic(other)
+    with Tally(backend.url) as tally:
+        tally.consumer(backend_topic, group=backend_topic, retry=Retry(3, "1ms"))(fail)
+        tally.consumer(other, group=backend_topic, retry=Retry(1))(fail)
         tally.start()
-        tally.publish(topic, 1)
+        tally.publish(backend_topic, 1)
         tally.publish(other, 1)
         letters = [
-            wait_for("a dead letter", lambda each=each: place.dead_letters(each, topic)) for each in (topic, other)
+            wait_for("a dead letter", lambda each=each: backend.dead_letters(each, backend_topic))
+            for each in (backend_topic, other)
         ]
     assert [attempts for ((_, _, attempts, _),) in letters] == [3, 1]
 
@@ -39,17 +39,17 @@ def test_a_retry_policy_that_replaces_another_is_warned_about(cluster, caplog):
     assert "changed from Retry(3, " in caplog.text
 
 
-def test_latest_delivers_everything_published_after_start_and_nothing_before(place, topic):  # noqa: F811
+def test_latest_delivers_everything_published_after_start_and_nothing_before(backend, backend_topic):
     for attempt in range(3):
         received = set()
-        with Tally(place.url) as tally:
-            tally.publish(topic, "old")
-            tally.consumer(topic, group=f"new-{attempt}", start_at="latest")(
+        with Tally(backend.url) as tally:
+            tally.publish(backend_topic, "old")
+            tally.consumer(backend_topic, group=f"new-{attempt}", start_at="latest")(
                 lambda each, to=received: to.add(each.text())
             )
             tally.start()
             for key in "abcd":
-                tally.publish(topic, key, key=key)
+                tally.publish(backend_topic, key, key=key)
             wait_for("the new messages", lambda received=received: len(received) >= 4)
         assert received == set("abcd")
 
@@ -76,9 +76,9 @@ def test_consumers_that_contradict_each_other_are_warned_about(caplog, second, w
 
 
 @pytest.mark.parametrize("order", [None, "key"])
-def test_key_order_on_an_unordered_topic_is_warned_about(place, caplog, order):  # noqa: F811
-    place.create_topic(f"order-{order}", order=order)
-    with Tally(place.url) as tally:
+def test_key_order_on_an_unordered_topic_is_warned_about(backend, caplog, order):
+    backend.create_topic(f"order-{order}", order=order)
+    with Tally(backend.url) as tally:
         tally.consumer(f"order-{order}", group="g", ordered="key")(fail)
         tally.start()
     assert ("without `--order key`" in caplog.text) == (order is None)

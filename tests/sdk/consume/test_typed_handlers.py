@@ -17,8 +17,8 @@ import pytest
 import tallymq
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq._consume.signature import signature_of
-from tests.conftest import PYTHON314
-from tests.sdk.conftest import balance
+from tests.support.paths import PYTHON314
+from tests.support.sdk.banks import balance
 
 if TYPE_CHECKING:
     from tallymq import Message, Missing

@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-from collections.abc import AsyncIterator, Iterator
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,77 +16,11 @@ from tallymq._db.steps import now_ms
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql import key_locks
 from tallymq.memory import Broker, DeadLetter, SimulatedCrash
-from tests.sdk import adapters
-from tests.sdk.adapters import Bank, Kit, delivered
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running, publish
+from tests.support.sdk.adapters import Kit, bank_of, delivered
 from tests.support.servers import MariaDb, Postgres
-
-WAIT_S = 60.0
-NAMES = [
-    *adapters.SQLITE,
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in adapters.POSTGRESQL),
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in adapters.MYSQL),
-]
-
-ONE_EACH = [
-    "sqlite3",
-    pytest.param("psycopg", marks=pytest.mark.needs_postgres),
-    pytest.param("pymysql", marks=pytest.mark.needs_mariadb),
-]
-"""One adapter per database, for tests that do not depend on the driver."""
-
-
-@pytest.fixture
-def place() -> Iterator[Broker]:
-    with Broker() as made:
-        yield made
-
-
-def bank_of(request: pytest.FixtureRequest, tmp_path: Path, name: str) -> Bank:
-    if name in adapters.SQLITE:
-        made = adapters.sqlite_bank(tmp_path / "bank.db")
-    elif name in adapters.POSTGRESQL:
-        made = adapters.postgres_bank(request.getfixturevalue("postgres"))
-    else:
-        made = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
-    made.prepare()
-    return made
-
-
-@pytest.fixture(params=NAMES)
-async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kit]:
-    made = await adapters.make(request.param, bank_of(request, tmp_path, request.param))
-    yield made
-    await made.close()
-
-
-class Running:
-    """Runs a blocking or async client for this adapter during a block."""
-
-    def __init__(self, tally: object, kit: Kit) -> None:
-        self._tally = tally
-        self._kit = kit
-        if kit.sessions is not None and tally.checker is not None:
-            tally.bind(kit.sessions)
-
-    async def __aenter__(self) -> object:
-        if self._kit.is_async:
-            await self._tally.start()
-        else:
-            await asyncio.to_thread(self._tally.start)
-        return self._tally
-
-    async def __aexit__(self, *_: object) -> None:
-        if self._kit.is_async:
-            await self._tally.close()
-        else:
-            await asyncio.to_thread(self._tally.close)
-
-
-async def publish(kit: Kit, tally: object, body: object) -> None:
-    if kit.is_async:
-        await tally.publish("transfers", body, key="it")
-    else:
-        await asyncio.to_thread(tally.publish, "transfers", body, key="it")
+from tests.support.waiting import WAIT_S
 
 
 async def test_a_check_is_answered_from_the_database(kit: Kit, place: Broker) -> None:

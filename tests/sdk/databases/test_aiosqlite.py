@@ -7,7 +7,7 @@ import pytest
 
 from tallymq import AsyncTally, Message, Retry
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk.conftest import ask, balance
+from tests.support.sdk.banks import ask, balance
 
 WAIT_S = 60.0
 

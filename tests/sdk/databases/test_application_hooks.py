@@ -16,10 +16,12 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, sessionmaker
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import Bank
-from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.databases.test_rolled_back_sends import AFTER, TAKE, UNDOES
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import Bank
+from tests.support.sdk.django import DjangoBank
+from tests.support.sdk.statements import AFTER, TAKE, UNDOES
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 
 class Base(DeclarativeBase):
@@ -52,9 +54,7 @@ def tally(bank: Bank) -> Iterator[Tally]:
         yield made
 
 
-def test_a_django_execute_wrapper_ends_with_its_block_if_the_connection_opened_inside(
-    project: None,  # noqa: F811 - a fixture
-) -> None:
+def test_a_django_execute_wrapper_ends_with_its_block_if_the_connection_opened_inside(django_project: None) -> None:
     connection = connections["default"]
     connection.close()
     seen: list[str] = []
@@ -70,17 +70,17 @@ def test_a_django_execute_wrapper_ends_with_its_block_if_the_connection_opened_i
     assert seen == ["SELECT 1"]
 
 
-def test_a_failing_on_commit_callback_rolls_back_no_message(world: World) -> None:  # noqa: F811 - a fixture
+def test_a_failing_on_commit_callback_rolls_back_no_message(django_bank: DjangoBank) -> None:
     def users_own() -> None:
         raise IntegrityError("of an audit table")
 
-    connection = connections[world.alias]
-    with pytest.raises(IntegrityError), world.tally.transaction(connection) as tx:  # noqa: PT012
-        world.take()
-        transaction.on_commit(users_own, using=world.alias)
+    connection = connections[django_bank.alias]
+    with pytest.raises(IntegrityError), django_bank.tally.transaction(connection) as tx:  # noqa: PT012
+        django_bank.take()
+        transaction.on_commit(users_own, using=django_bank.alias)
         tx.publish("transfers", "it committed")
-    world.place.advance(6.1)
-    assert (world.balance(), world.bodies()) == (900, ["it committed"])
+    django_bank.place.advance(6.1)
+    assert (django_bank.balance(), django_bank.bodies()) == (900, ["it committed"])
 
 
 def test_a_bound_session_that_chooses_its_database_by_what_is_asked_for_works(bank: Bank, tally: Tally) -> None:

@@ -16,8 +16,8 @@ from tallymq._inbox import inbox as _inbox
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.sql import key_locks
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, delivered, raise_if
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import ADD, delivered, raise_if
 from tests.support.waiting import DEADLINE_S, wait_for
 
 SERIALIZABLE = "?options=-c%20default_transaction_isolation%3Dserializable"

@@ -10,8 +10,8 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
 from tallymq import ConfigurationError, Retry, Tally
-from tests.sdk import adapters
-from tests.sdk.adapters import SUBTRACT
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import SUBTRACT
 from tests.support.waiting import DEADLINE_S
 
 POSTGRESQL = pytest.param("postgresql", marks=[pytest.mark.long, pytest.mark.needs_postgres])

@@ -9,7 +9,7 @@ from tallymq._db.checker import Checker
 from tallymq._outbox import leases
 from tallymq._outbox import rows as outbox
 from tallymq._transactions.markers import MarkerCleaner
-from tests.sdk.transactions.test_fence import ID, Database, begin, checker, database  # noqa: F401 - fixtures
+from tests.support.sdk.checks import ID, Database, begin
 
 HOUR_MS = 3_600_000
 DAYS_MS = 8 * 24 * HOUR_MS
@@ -23,9 +23,7 @@ def set_wrong(monkeypatch: pytest.MonkeyPatch, by_ms: int) -> None:
 
 
 async def test_a_client_with_a_wrong_clock_deletes_no_recent_fence(
-    database: Database,  # noqa: F811 - fixtures
-    checker: Checker,  # noqa: F811 - fixtures
-    monkeypatch: pytest.MonkeyPatch,
+    database: Database, checker: Checker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Otherwise a late transaction could commit after its message was rolled back."""
     with monkeypatch.context() as patched:
@@ -40,9 +38,7 @@ async def test_a_client_with_a_wrong_clock_deletes_no_recent_fence(
 
 
 async def test_the_relay_lock_is_neither_taken_early_nor_kept_too_long(
-    database: Database,  # noqa: F811 - fixtures
-    checker: Checker,  # noqa: F811 - fixtures
-    monkeypatch: pytest.MonkeyPatch,
+    database: Database, checker: Checker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def claims(owner: str) -> bool:
         return await checker.run(lambda dialect: leases.claim(dialect, "bank", owner)) not in (

@@ -4,14 +4,10 @@ import asyncio
 import contextlib
 import functools
 import io
-import sys
-from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import django
-import pymysql
 import pytest
 from django.conf import settings
 from django.core.management import CommandError, call_command
@@ -19,173 +15,79 @@ from django.db import connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test.utils import override_settings
 
-from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Retry, StaleAttempt, Step, Tally
+from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Retry, StaleAttempt, Step
 from tallymq._consume.handlers import Worker
 from tallymq._pruning import upkeep
 from tallymq.databases.schema import table_names
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk.adapters import delivered
-from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
-from tests.support.faulty_broker import FaultyBroker
 from tests.support.interruptions import UNAWAITED, interruptions
 from tests.support.nodes import Cluster
-from tests.support.servers import MariaDb, Postgres
+from tests.support.sdk.adapters import delivered
+from tests.support.sdk.django import DjangoBank
 from tests.support.traces import recorded
-from tests.support.waiting import wait_for
+from tests.support.waiting import WAIT_S, wait_for
 
-WAIT_S = 60.0
-TABLE = "CREATE TABLE account (id VARCHAR(20) PRIMARY KEY, balance INTEGER NOT NULL)"
-POSTGRES = pytest.param("postgresql", marks=pytest.mark.needs_postgres)
-MARIADB = pytest.param("mysql", marks=pytest.mark.needs_mariadb)
-
-
-@pytest.fixture(scope="module", autouse=True)
-def project(tmp_path_factory: pytest.TempPathFactory) -> None:
-    """Configure Django once for all test files. Server fixtures add their own databases."""
-    if settings.configured:
-        return
-    # Django uses MySQLdb for MariaDB, and PyMySQL can stand in for it.
-    if "MySQLdb" not in sys.modules:
-        pymysql.install_as_MySQLdb()
-    path = tmp_path_factory.mktemp("project") / "bank.db"
-    databases = {
-        "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": path, "OPTIONS": {"timeout": 30}},
-        "other": {"ENGINE": "django.db.backends.sqlite3", "NAME": path.with_name("other.db")},
-        "postgresql": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "bank"},
-        "mysql": {"ENGINE": "django.db.backends.mysql", "NAME": "bank", "USER": "root"},
-    }
-    settings.configure(DATABASES=databases, INSTALLED_APPS=["tallymq.django"], TALLYMQ={}, USE_TZ=True)
-    django.setup()
-
-
-@pytest.fixture(scope="module")
-def postgres(project: None) -> Iterator[Postgres]:
-    with Postgres() as server:
-        connections.settings["postgresql"].update(HOST="127.0.0.1", PORT=server.port)
-        yield server
-        connections["postgresql"].close()
-
-
-@pytest.fixture(scope="module")
-def mariadb(project: None) -> Iterator[MariaDb]:
-    with MariaDb() as server:
-        connections.settings["mysql"].update(HOST="127.0.0.1", PORT=server.port)
-        yield server
-        connections["mysql"].close()
-
-
-class World:
-    """A bank in one of the project's databases, and an in-memory broker."""
-
-    def __init__(self, alias: str, place: FaultyBroker) -> None:
-        self.alias = alias
-        self.place = place
-
-    @property
-    def tally(self) -> Tally:
-        from tallymq.django import tally
-
-        return tally()
-
-    def ask(self, sql: str) -> list[tuple[Any, ...]]:
-        with connections[self.alias].cursor() as cursor:
-            cursor.execute(sql)
-            return [tuple(row) for row in cursor.fetchall()] if cursor.description else []
-
-    def balance(self) -> int:
-        return int(self.ask("SELECT balance FROM account")[0][0])
-
-    def take(self) -> None:
-        self.ask("UPDATE account SET balance = balance - 100")
-
-    def settled(self) -> list[tuple[str, str]]:
-        self.place.wait_until_idle(WAIT_S)
-        return [(each.state, each.decided_by) for each in self.place.transactions()]
-
-    def bodies(self) -> list[str]:
-        self.place.wait_until_idle(WAIT_S)
-        return sorted(message.text() for message in self.place.messages("transfers"))
-
-    def prepare(self) -> None:
-        call_command("migrate", "tallymq", database=self.alias, verbosity=0)
-        for sql in ("DROP TABLE IF EXISTS account", TABLE, "INSERT INTO account VALUES ('it', 1000)"):
-            self.ask(sql)
-        self.ask("DELETE FROM tallymq_txn")
-        self.ask("DELETE FROM tallymq_inbox")
-        self.ask("DELETE FROM tallymq_turn")
-
-
-@pytest.fixture(params=["default", POSTGRES, MARIADB])
-def world(request: pytest.FixtureRequest, project: None) -> Iterator[World]:
-    if request.param != "default":
-        request.getfixturevalue({"postgresql": "postgres", "mysql": "mariadb"}[request.param])
-    told = {"GROUP": "bank-a", "DATABASE": request.param}
-    with FaultyBroker() as place, override_settings(TALLYMQ={**told, "URL": place.url}):
-        made = World(request.param, place)
-        made.prepare()
-        yield made
-        made.tally.close()
-        made.tally.consumers.clear()
+pytestmark = pytest.mark.usefixtures("django_project")
 
 
 @pytest.mark.parametrize("block", ["tallymq", "django", "transaction"])
-def test_manual_savepoints_withdraw_their_messages(world: World, block: str) -> None:
+def test_manual_savepoints_withdraw_their_messages(django_bank: DjangoBank, block: str) -> None:
     from tallymq.django import atomic, publish
 
-    connection = connections[world.alias]
-    blocks = {"tallymq": atomic(), "django": transaction.atomic(world.alias)}
-    with blocks.get(block) or world.tally.transaction(connection) as tx:
+    connection = connections[django_bank.alias]
+    blocks = {"tallymq": atomic(), "django": transaction.atomic(django_bank.alias)}
+    with blocks.get(block) or django_bank.tally.transaction(connection) as tx:
         send = functools.partial(tx.publish if block == "transaction" else publish, "transfers")
-        first = transaction.savepoint(world.alias)
+        first = transaction.savepoint(django_bank.alias)
         send("before any other message")
-        transaction.savepoint_rollback(first, world.alias)
+        transaction.savepoint_rollback(first, django_bank.alias)
         send("kept")
-        outer = transaction.savepoint(world.alias)
-        with transaction.atomic(world.alias):
+        outer = transaction.savepoint(django_bank.alias)
+        with transaction.atomic(django_bank.alias):
             send("released into a savepoint that is rolled back")
-        transaction.savepoint_rollback(outer, world.alias)
-        world.ask("SAVEPOINT by_hand")
+        transaction.savepoint_rollback(outer, django_bank.alias)
+        django_bank.ask("SAVEPOINT by_hand")
         send("by hand")
-        world.ask("ROLLBACK TO SAVEPOINT by_hand")
+        django_bank.ask("ROLLBACK TO SAVEPOINT by_hand")
         send("released")
-        transaction.savepoint_commit(outer, world.alias)
-    world.place.advance(6.1)
-    assert world.bodies() == ["kept", "released"]
+        transaction.savepoint_commit(outer, django_bank.alias)
+    django_bank.place.advance(6.1)
+    assert django_bank.bodies() == ["kept", "released"]
 
 
 @pytest.mark.usefixtures("no_waiting")
-def test_inbox_keep_prunes_the_inbox(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inbox_keep_prunes_the_inbox(django_bank: DjangoBank, monkeypatch: pytest.MonkeyPatch) -> None:
     from tallymq.django import consumer, publish
 
     monkeypatch.setattr(upkeep, "PASS_MS_MIN", 50)
-    told = {"DATABASE": world.alias, "URL": world.place.url, "INBOX_KEEP": "1ms"}
+    told = {"DATABASE": django_bank.alias, "URL": django_bank.place.url, "INBOX_KEEP": "1ms"}
     with override_settings(TALLYMQ=told):
-        consumer("transfers", group="pruned")(lambda _message, _db: world.take())
+        consumer("transfers", group="pruned")(lambda _message, _db: django_bank.take())
         publish("transfers", "one")
-        world.tally.start()
+        django_bank.tally.start()
         rows = "SELECT 1 FROM tallymq_inbox WHERE consumer_group = 'pruned'"
-        wait_for("its row to go", lambda: world.balance() == 900 and not world.ask(rows))
+        wait_for("its row to go", lambda: django_bank.balance() == 900 and not django_bank.ask(rows))
 
 
-def test_a_handler_publishes_on_its_connection(world: World) -> None:
+def test_a_handler_publishes_on_its_connection(django_bank: DjangoBank) -> None:
     from tallymq.django import consumer
 
     @consumer("orders", group="bank-a", concurrency=1)
     def charge(message: Message, db: Any) -> None:
-        world.take()
-        world.tally.publish(db, "transfers", "kept")
-        with contextlib.suppress(KeyError), world.tally.transaction(db) as tx:
-            world.take()
+        django_bank.take()
+        django_bank.tally.publish(db, "transfers", "kept")
+        with contextlib.suppress(KeyError), django_bank.tally.transaction(db) as tx:
+            django_bank.take()
             tx.publish("transfers", "withdrawn")
             raise KeyError
 
-    world.place.deliver_twice()
-    world.tally.publish("orders", 1)
-    world.tally.start()
-    assert (world.bodies(), world.balance()) == (["kept"], 900)
+    django_bank.place.deliver_twice()
+    django_bank.tally.publish("orders", 1)
+    django_bank.tally.start()
+    assert (django_bank.bodies(), django_bank.balance()) == (["kept"], 900)
 
 
-def test_a_commit_sends_what_no_savepoint_took_back(world: World) -> None:
+def test_a_commit_sends_what_no_savepoint_took_back(django_bank: DjangoBank) -> None:
     from tallymq.django import atomic, publish
 
     order: list[str] = []
@@ -195,42 +97,42 @@ def test_a_commit_sends_what_no_savepoint_took_back(world: World) -> None:
         raise LookupError("of the user's own")
 
     with pytest.raises(LookupError), atomic():  # noqa: PT012
-        world.take()
-        transaction.on_commit(users_own, using=world.alias)
+        django_bank.take()
+        transaction.on_commit(users_own, using=django_bank.alias)
         publish("transfers", "outer", key="it")
         with atomic():
             publish("transfers", "released")
-        with pytest.raises(KeyError), transaction.atomic(using=world.alias):  # noqa: PT012
+        with pytest.raises(KeyError), transaction.atomic(using=django_bank.alias):  # noqa: PT012
             publish("transfers", "lost with a block of Django's own")
             with atomic():
                 publish("transfers", "lost, though released inside")
             raise KeyError
         # Nothing is sent before the block ends.
-        assert world.place.transactions() == []
-    assert (world.balance(), order) == (900, ["on_commit"])
-    assert world.bodies() == ["outer", "released"]
-    assert {by for _state, by in world.settled()} == {"call"}
+        assert django_bank.place.transactions() == []
+    assert (django_bank.balance(), order) == (900, ["on_commit"])
+    assert django_bank.bodies() == ["outer", "released"]
+    assert {by for _state, by in django_bank.settled()} == {"call"}
 
 
-@pytest.mark.parametrize("world", ["default"], indirect=True)
-def test_messages_carry_the_trace_of_the_request_in_both_kinds_of_block(world: World) -> None:
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_messages_carry_the_trace_of_the_request_in_both_kinds_of_block(django_bank: DjangoBank) -> None:
     from tallymq.django import atomic, publish
 
     with recorded() as traces, traces.span("request") as request:
         for block in (atomic, transaction.atomic):
             with block():
                 publish("transfers", "traced")
-    assert world.bodies() == ["traced"] * 2
-    trace_ids = {message.headers["traceparent"].split(b"-")[1] for message in world.place.messages("transfers")}
+    assert django_bank.bodies() == ["traced"] * 2
+    trace_ids = {message.headers["traceparent"].split(b"-")[1] for message in django_bank.place.messages("transfers")}
     assert trace_ids == {b"%032x" % request.get_span_context().trace_id}
 
 
-def test_a_rollback_never_calls_the_service(world: World) -> None:
+def test_a_rollback_never_calls_the_service(django_bank: DjangoBank) -> None:
     from tallymq.django import atomic, publish
 
     @atomic
     def fails() -> None:
-        world.take()
+        django_bank.take()
         publish("transfers", "never")
         raise KeyError
 
@@ -241,84 +143,84 @@ def test_a_rollback_never_calls_the_service(world: World) -> None:
         # After an error is swallowed in a block without a savepoint, Django can only roll back.
         with pytest.raises(KeyError), atomic(savepoint=False):
             raise KeyError
-        world.take()
-    assert (world.balance(), world.settled()) == (1_000, [])
-    assert world.ask("SELECT * FROM tallymq_txn") == []
+        django_bank.take()
+    assert (django_bank.balance(), django_bank.settled()) == (1_000, [])
+    assert django_bank.ask("SELECT * FROM tallymq_txn") == []
 
 
 @pytest.mark.parametrize(
     ("step", "left", "state"), [("prepared", 1_000, "rolled back"), ("database_commit", 900, "committed")]
 )
-def test_a_crash_is_settled_by_the_check(world: World, step: str, left: int, state: str) -> None:
+def test_a_crash_is_settled_by_the_check(django_bank: DjangoBank, step: str, left: int, state: str) -> None:
     from tallymq.django import atomic, publish
 
-    world.place.crash_after(step)
+    django_bank.place.crash_after(step)
     with pytest.raises(SimulatedCrash), atomic():  # noqa: PT012
-        world.take()
+        django_bank.take()
         publish("transfers", "told")
-    world.place.advance(6.1)
-    assert (world.settled(), world.balance()) == ([(state, "check")], left)
+    django_bank.place.advance(6.1)
+    assert (django_bank.settled(), django_bank.balance()) == ([(state, "check")], left)
 
 
-def test_the_settings_give_a_credential_that_error_pages_hide(world: World) -> None:
+def test_the_settings_give_a_credential_that_error_pages_hide(django_bank: DjangoBank) -> None:
     from django.conf import settings
     from django.views.debug import SafeExceptionReporterFilter
 
     from tallymq.django import tally
 
     key = f"TMQ{'A' * 16}:5ec2e7"
-    with override_settings(TALLYMQ={"DATABASE": world.alias, "URL": "tally://127.0.0.1:1", "SECRET": key}):
+    with override_settings(TALLYMQ={"DATABASE": django_bank.alias, "URL": "tally://127.0.0.1:1", "SECRET": key}):
         assert tally().settings.credential.read() == key
         assert key not in str(SafeExceptionReporterFilter().cleanse_setting("TALLYMQ", settings.TALLYMQ))
 
 
-def test_a_half_that_cannot_be_stored_rolls_the_transaction_back(world: World) -> None:
+def test_a_half_that_cannot_be_stored_rolls_the_transaction_back(django_bank: DjangoBank) -> None:
     from tallymq import Unavailable
     from tallymq.django import atomic, publish
 
-    told = {"GROUP": "bank-a", "DATABASE": world.alias, "URL": world.place.url, "TIMEOUT_S": 0.5}
+    told = {"GROUP": "bank-a", "DATABASE": django_bank.alias, "URL": django_bank.place.url, "TIMEOUT_S": 0.5}
     with override_settings(TALLYMQ=told):
         # Cache the topic's route before the network fails, as a running application would have.
         publish("transfers", "known")
-        with world.place.unreachable(), pytest.raises(Unavailable), atomic():  # noqa: PT012
-            world.take()
+        with django_bank.place.unreachable(), pytest.raises(Unavailable), atomic():  # noqa: PT012
+            django_bank.take()
             publish("transfers", "never")
-        world.tally.close()
-    assert world.balance() == 1_000
+        django_bank.tally.close()
+    assert django_bank.balance() == 1_000
 
 
-def test_in_djangos_atomic_block_the_half_message_is_sent_at_once(world: World) -> None:
+def test_in_djangos_atomic_block_the_half_message_is_sent_at_once(django_bank: DjangoBank) -> None:
     from tallymq.django import atomic, publish
 
-    with transaction.atomic(using=world.alias):
-        world.take()
+    with transaction.atomic(using=django_bank.alias):
+        django_bank.take()
         publish("transfers", "committed")
         with atomic():
             publish("transfers", "committed too")
-        assert [state for state, _by in world.settled()] == ["in doubt"] * 2
+        assert [state for state, _by in django_bank.settled()] == ["in doubt"] * 2
         with pytest.raises(KeyError), atomic():  # noqa: PT012
             publish("transfers", "lost with its savepoint")
             raise KeyError
         # While the transaction is open, no check decides the messages that may still be sent.
-    assert world.bodies() == ["committed", "committed too"]
-    with pytest.raises(KeyError), transaction.atomic(using=world.alias):  # noqa: PT012
-        world.take()
+    assert django_bank.bodies() == ["committed", "committed too"]
+    with pytest.raises(KeyError), transaction.atomic(using=django_bank.alias):  # noqa: PT012
+        django_bank.take()
         publish("transfers", "rolled back")
         raise KeyError
-    world.place.advance(6.1)
-    assert sorted(world.settled()) == [("committed", "call")] * 2 + [("rolled back", "call")] * 2
-    assert world.balance() == 900
+    django_bank.place.advance(6.1)
+    assert sorted(django_bank.settled()) == [("committed", "call")] * 2 + [("rolled back", "call")] * 2
+    assert django_bank.balance() == 900
 
 
 @pytest.mark.parametrize("way", [DeliveryPath.SERVICE, DeliveryPath.OUTBOX])
-def test_a_block_reports_its_delivery_path(world: World, tmp_path: Path, way: DeliveryPath) -> None:
+def test_a_block_reports_its_delivery_path(django_bank: DjangoBank, tmp_path: Path, way: DeliveryPath) -> None:
     from tallymq.django import atomic, publish
 
     away = Cluster.create(tmp_path, node_count=1).url
     told = {**settings.TALLYMQ, "FALLBACK": "outbox", "FALLBACK_AFTER_S": 0.5}
-    with override_settings(TALLYMQ={**told, "URL": world.place.url if way is DeliveryPath.SERVICE else away}):
+    with override_settings(TALLYMQ={**told, "URL": django_bank.place.url if way is DeliveryPath.SERVICE else away}):
         with atomic() as sent:
-            world.take()
+            django_bank.take()
             publish("transfers", "x")
             with atomic() as inner:
                 publish("transfers", "y")
@@ -329,29 +231,29 @@ def test_a_block_reports_its_delivery_path(world: World, tmp_path: Path, way: De
             raise KeyError
         assert sent.way is None
         with atomic() as sent:
-            world.take()
+            django_bank.take()
         assert sent.way is None
-        assert world.ask("SELECT count(*) FROM tallymq_outbox") == [(2 if way is DeliveryPath.OUTBOX else 0,)]
-        world.ask("DELETE FROM tallymq_outbox")
+        assert django_bank.ask("SELECT count(*) FROM tallymq_outbox") == [(2 if way is DeliveryPath.OUTBOX else 0,)]
+        django_bank.ask("DELETE FROM tallymq_outbox")
 
 
-def test_a_check_is_answered_unknown_while_djangos_atomic_block_is_open(world: World) -> None:
+def test_a_check_is_answered_unknown_while_djangos_atomic_block_is_open(django_bank: DjangoBank) -> None:
     from tallymq.django import publish
 
-    with transaction.atomic(using=world.alias):
-        world.take()
+    with transaction.atomic(using=django_bank.alias):
+        django_bank.take()
         publish("transfers", "long")
-        world.place.advance(6.1)
-        assert world.settled() == [("in doubt", "")]
-    assert (world.bodies(), world.balance()) == (["long"], 900)
+        django_bank.place.advance(6.1)
+        assert django_bank.settled() == [("in doubt", "")]
+    assert (django_bank.bodies(), django_bank.balance()) == (["long"], 900)
 
 
-def test_without_a_transaction_a_message_is_stored_at_once(world: World) -> None:
+def test_without_a_transaction_a_message_is_stored_at_once(django_bank: DjangoBank) -> None:
     from tallymq.django import publish
 
     publish("transfers", "at once")
-    assert [message.text() for message in world.place.messages("transfers")] == ["at once"]
-    connection = connections[world.alias]
+    assert [message.text() for message in django_bank.place.messages("transfers")] == ["at once"]
+    connection = connections[django_bank.alias]
     connection.set_autocommit(False)
     try:
         with pytest.raises(ConfigurationError, match="by hand"):
@@ -360,7 +262,7 @@ def test_without_a_transaction_a_message_is_stored_at_once(world: World) -> None
         connection.set_autocommit(True)
 
 
-def test_the_encoder_setting_applies_and_a_decorated_async_handler_runs(project: None) -> None:
+def test_the_encoder_setting_applies_and_a_decorated_async_handler_runs(django_project: None) -> None:
     from tallymq.django import consumer, publish, tally
 
     handled = []
@@ -369,7 +271,7 @@ def test_the_encoder_setting_applies_and_a_decorated_async_handler_runs(project:
         handled.append(message.json())
 
     with Broker() as place, override_settings(TALLYMQ={"URL": place.url, "ENCODER": "builtins.str"}):
-        World("default", place).prepare()
+        DjangoBank("default", place).prepare()
         publish("transfers", {"root": 1j})
         consumer("transfers", group="g", prefetch=1, handler_timeout_s=WAIT_S)(lambda message: handle(message))
         tally().start()
@@ -379,13 +281,13 @@ def test_the_encoder_setting_applies_and_a_decorated_async_handler_runs(project:
     assert handled == [{"root": "1j"}]
 
 
-def test_consumers_do_their_work_once_in_batches_too(world: World) -> None:
+def test_consumers_do_their_work_once_in_batches_too(django_bank: DjangoBank) -> None:
     from tallymq.django import consumer, publish
 
     def effect(db: Any, amount: int) -> None:
         # The handler uses the thread's own connection, as the ORM does.
-        assert db is connections[world.alias]
-        with connections[world.alias].cursor() as cursor:
+        assert db is connections[django_bank.alias]
+        with connections[django_bank.alias].cursor() as cursor:
             cursor.execute("UPDATE account SET balance = balance + %s", [amount])
 
     attempts: list[int] = []
@@ -407,31 +309,31 @@ def test_consumers_do_their_work_once_in_batches_too(world: World) -> None:
 
     for amount in (1, 13, 2):
         publish("transfers", amount)
-    world.place.deliver_twice(times=2)
-    world.tally.start()
-    world.place.wait_until_idle(WAIT_S)
-    world.place.advance(10)
-    world.place.wait_until_idle(WAIT_S)
-    world.place.advance(10)
-    world.place.wait_until_idle(WAIT_S)
-    assert world.balance() == 1_000 + 3 + 3_000
-    assert len(world.place.messages("answers")) == 2
+    django_bank.place.deliver_twice(times=2)
+    django_bank.tally.start()
+    django_bank.place.wait_until_idle(WAIT_S)
+    django_bank.place.advance(10)
+    django_bank.place.wait_until_idle(WAIT_S)
+    django_bank.place.advance(10)
+    django_bank.place.wait_until_idle(WAIT_S)
+    assert django_bank.balance() == 1_000 + 3 + 3_000
+    assert len(django_bank.place.messages("answers")) == 2
     for group in ("ones", "many"):
-        (letter,) = world.place.dead_letters("transfers", group)
+        (letter,) = django_bank.place.dead_letters("transfers", group)
         assert letter.reason == "ValueError: thirteen"
     assert sorted(attempts) == [1, 1, 1, 2, 3]
 
 
-def test_a_delivery_with_a_stale_fencing_token_changes_nothing(world: World) -> None:
+def test_a_delivery_with_a_stale_fencing_token_changes_nothing(django_bank: DjangoBank) -> None:
     from tallymq.django import consumer
 
     @consumer("transfers", group="bank-b")
     def credit(message: Message, db: Any) -> None:
-        with connections[world.alias].cursor() as cursor:
+        with connections[django_bank.alias].cursor() as cursor:
             cursor.execute("UPDATE account SET balance = balance + %s", [message.json()])
 
     async def handle() -> None:
-        worker = Worker(world.tally.consumers[-1], 0)
+        worker = Worker(django_bank.tally.consumers[-1], 0)
         assert await worker.handle([delivered(2, token=9)])
         with pytest.raises(StaleAttempt):
             await worker.handle([delivered(1, token=5)])
@@ -440,15 +342,15 @@ def test_a_delivery_with_a_stale_fencing_token_changes_nothing(world: World) -> 
         await worker.close(wait=True)
 
     asyncio.run(handle())
-    assert world.balance() == 1_003
+    assert django_bank.balance() == 1_003
 
 
-def test_a_handler_that_swallowed_an_error_is_not_acknowledged(world: World) -> None:
+def test_a_handler_that_swallowed_an_error_is_not_acknowledged(django_bank: DjangoBank) -> None:
     from tallymq.django import atomic, consumer, publish
 
     @consumer("transfers", group="ones", retry=Retry(1, "1s"))
     def credit(message: Message, db: Any) -> None:
-        world.take()
+        django_bank.take()
         try:
             with atomic(savepoint=False):
                 raise KeyError
@@ -456,75 +358,75 @@ def test_a_handler_that_swallowed_an_error_is_not_acknowledged(world: World) -> 
             pass
 
     publish("transfers", "x")
-    world.tally.start()
-    world.place.wait_until_idle(WAIT_S)
-    (letter,) = world.place.dead_letters("transfers", "ones")
+    django_bank.tally.start()
+    django_bank.place.wait_until_idle(WAIT_S)
+    (letter,) = django_bank.place.dead_letters("transfers", "ones")
     assert letter.reason.startswith("TransactionManagementError: ")
-    assert world.balance() == 1_000
+    assert django_bank.balance() == 1_000
 
 
-def test_the_migration_creates_and_drops_the_tables(world: World) -> None:
+def test_the_migration_creates_and_drops_the_tables(django_bank: DjangoBank) -> None:
     tables = set(table_names())
-    inspection = connections[world.alias].introspection
+    inspection = connections[django_bank.alias].introspection
     assert tables <= set(inspection.table_names())
-    call_command("migrate", "tallymq", "zero", database=world.alias, verbosity=0)
+    call_command("migrate", "tallymq", "zero", database=django_bank.alias, verbosity=0)
     assert not tables & set(inspection.table_names())
-    call_command("migrate", "tallymq", database=world.alias, verbosity=0)
+    call_command("migrate", "tallymq", database=django_bank.alias, verbosity=0)
     assert tables <= set(inspection.table_names())
 
 
-def test_the_key_lock_table_is_added_to_an_existing_project(world: World) -> None:
-    inspection = connections[world.alias].introspection
-    call_command("migrate", "tallymq", "0001", database=world.alias, verbosity=0)
+def test_the_key_lock_table_is_added_to_an_existing_project(django_bank: DjangoBank) -> None:
+    inspection = connections[django_bank.alias].introspection
+    call_command("migrate", "tallymq", "0001", database=django_bank.alias, verbosity=0)
     assert set(table_names()) - set(inspection.table_names()) == {"tallymq_turn"}
     plan = io.StringIO()
-    call_command("migrate", "tallymq", database=world.alias, plan=True, stdout=plan)
+    call_command("migrate", "tallymq", database=django_bank.alias, plan=True, stdout=plan)
     assert plan.getvalue().count("TallyMQ's missing tables and indexes") == 5
-    call_command("migrate", "tallymq", database=world.alias, verbosity=0)
+    call_command("migrate", "tallymq", database=django_bank.alias, verbosity=0)
     assert set(table_names()) <= set(inspection.table_names())
 
 
-def test_a_missing_table_is_reported_at_start(world: World) -> None:
+def test_a_missing_table_is_reported_at_start(django_bank: DjangoBank) -> None:
     from tallymq.django import publish
 
-    call_command("migrate", "tallymq", "zero", database=world.alias, verbosity=0)
+    call_command("migrate", "tallymq", "zero", database=django_bank.alias, verbosity=0)
     with pytest.raises(ConfigurationError, match="no table tallymq_txn"):
         publish("transfers", "x")
 
 
 @pytest.mark.long
-def test_blocks_and_handlers_follow_a_new_server(world: World, cluster: Cluster, topic: str) -> None:
+def test_blocks_and_handlers_follow_a_new_server(django_bank: DjangoBank, cluster: Cluster, topic: str) -> None:
     from tallymq.django import atomic, publish
 
     def send(body: str) -> None:
-        known = world.tally._expected.identity
-        world.tally._expected.identity = replace(known, server="gone", key=known.key and "gone")
-        world.take()
+        known = django_bank.tally._expected.identity
+        django_bank.tally._expected.identity = replace(known, server="gone", key=known.key and "gone")
+        django_bank.take()
         publish(topic, body)
 
     def answer(message: Message, _db: Any) -> None:
-        send("answer") if message.text() == "question" else world.take()
+        send("answer") if message.text() == "question" else django_bank.take()
 
-    with override_settings(TALLYMQ={"GROUP": topic, "DATABASE": world.alias, "URL": cluster.url}):
-        world.tally.start()
-        for block in (atomic(), transaction.atomic(world.alias)):
+    with override_settings(TALLYMQ={"GROUP": topic, "DATABASE": django_bank.alias, "URL": cluster.url}):
+        django_bank.tally.start()
+        for block in (atomic(), transaction.atomic(django_bank.alias)):
             with block:
                 send("question")
-        world.tally.consumer(topic, group="reader", concurrency=1)(answer)
-        world.tally.start()
-        wait_for("two questions, each answered and received", lambda: world.balance() == 400)
+        django_bank.tally.consumer(topic, group="reader", concurrency=1)(answer)
+        django_bank.tally.start()
+        wait_for("two questions, each answered and received", lambda: django_bank.balance() == 400)
 
 
-def test_the_deployment_check_examines_the_database(world: World) -> None:
-    world.ask("DROP TABLE tallymq_turn")
+def test_the_deployment_check_examines_the_database(django_bank: DjangoBank) -> None:
+    django_bank.ask("DROP TABLE tallymq_turn")
     said = io.StringIO()
     call_command("check", deploy=True, tags=["tallymq"], stderr=said)
     assert "(tallymq.tables) Tables are missing, or hidden from this role: tallymq_turn." in said.getvalue()
     assert "could not finish" not in said.getvalue()
-    call_command("migrate", "tallymq", "zero", database=world.alias, verbosity=0)
+    call_command("migrate", "tallymq", "zero", database=django_bank.alias, verbosity=0)
 
 
-def test_invalid_settings_are_reported_by_the_system_check(project: None) -> None:
+def test_invalid_settings_are_reported_by_the_system_check(django_project: None) -> None:
     from django.core.management.base import SystemCheckError
 
     from tallymq.django import atomic, publish
@@ -542,46 +444,46 @@ def test_invalid_settings_are_reported_by_the_system_check(project: None) -> Non
 
 
 @pytest.mark.parametrize("block", ["tallymq", "django"])
-def test_a_declined_saga_is_refunded(world: World, block: str) -> None:
+def test_a_declined_saga_is_refunded(django_bank: DjangoBank, block: str) -> None:
     from tallymq.django import atomic, consumer, saga
 
-    world.ask("DELETE FROM tallymq_saga")
+    django_bank.ask("DELETE FROM tallymq_saga")
     transfer = saga("transfer", [Step("credits", group="bank-b")], concurrency=1)
-    transfer.on_failed(lambda failed, _db: world.ask(f"UPDATE account SET balance = balance + {failed.as_(int)}"))
+    transfer.on_failed(lambda failed, _db: django_bank.ask(f"UPDATE account SET balance = balance + {failed.as_(int)}"))
 
     @consumer("credits", group="bank-b", concurrency=1)
     def credit(_message: Message, _db: object) -> None:
-        world.take()
+        django_bank.take()
         raise Decline("account closed")
 
     with pytest.raises(ConfigurationError, match="atomic"):
         transfer.start(101)
-    with atomic() if block == "tallymq" else transaction.atomic(world.alias):
-        world.take()
+    with atomic() if block == "tallymq" else transaction.atomic(django_bank.alias):
+        django_bank.take()
         transfer.start(101)
-    world.tally.start()
-    world.place.wait_until_idle(WAIT_S)
-    assert (world.balance(), world.ask("SELECT state FROM tallymq_saga")) == (1_001, [("failed",)])
+    django_bank.tally.start()
+    django_bank.place.wait_until_idle(WAIT_S)
+    assert (django_bank.balance(), django_bank.ask("SELECT state FROM tallymq_saga")) == (1_001, [("failed",)])
 
 
-def test_a_handler_that_runs_again_publishes_under_the_same_outbox_id(world: World) -> None:
+def test_a_handler_that_runs_again_publishes_under_the_same_outbox_id(django_bank: DjangoBank) -> None:
     from tallymq.django import consumer, publish
 
     consumer("orders", group="shop")(lambda _message, _db: publish("transfers", "payout"))
-    world.tally.start()
+    django_bank.tally.start()
     publish("orders", 1)
-    assert world.bodies() == ["payout"]
-    world.ask("DELETE FROM tallymq_inbox")
-    world.tally.admin.reset_group("shop", "orders", to="earliest")
-    assert world.bodies() == ["payout"] * 2
-    first, second = world.tally.receive("transfers", group="next", limit=2)
+    assert django_bank.bodies() == ["payout"]
+    django_bank.ask("DELETE FROM tallymq_inbox")
+    django_bank.tally.admin.reset_group("shop", "orders", to="earliest")
+    assert django_bank.bodies() == ["payout"] * 2
+    first, second = django_bank.tally.receive("transfers", group="next", limit=2)
     assert first.outbox_id == second.outbox_id != ""
 
 
 def test_service_and_topics_in_the_settings(place: Broker) -> None:
     from tallymq.django import atomic, consumer, publish, tally
 
-    world = World("default", place)
+    world = DjangoBank("default", place)
     with override_settings(TALLYMQ={"URL": place.url, "SERVICE": "bank", "TOPICS": {"debits": {"order": "key"}}}):
         try:
             world.prepare()
@@ -600,19 +502,19 @@ def test_service_and_topics_in_the_settings(place: Broker) -> None:
 
 @pytest.mark.long
 @UNAWAITED
-@pytest.mark.parametrize("world", ["default"], indirect=True)
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
 @pytest.mark.parametrize("is_plain", [False, True], ids=["tallymq's block", "Django's block"])
-def test_an_interrupted_block_leaves_nothing_open(world: World, is_plain: bool) -> None:
+def test_an_interrupted_block_leaves_nothing_open(django_bank: DjangoBank, is_plain: bool) -> None:
     from tallymq.django import atomic, publish
 
-    world.tally.start()
-    world.place.create_topic("transfers")
+    django_bank.tally.start()
+    django_bank.place.create_topic("transfers")
     for interruption in interruptions("store"):
         with interruption, transaction.atomic() if is_plain else atomic():
-            world.take()
+            django_bank.take()
             publish("transfers", "a")
         connections["default"].close()
-        world.place.wait_until_idle(WAIT_S)
-        world.place.advance(60)
-        assert 100 * len(world.bodies()) == 1_000 - world.balance()
-        assert world.place.in_doubt() == []
+        django_bank.place.wait_until_idle(WAIT_S)
+        django_bank.place.advance(60)
+        assert 100 * len(django_bank.bodies()) == 1_000 - django_bank.balance()
+        assert django_bank.place.in_doubt() == []

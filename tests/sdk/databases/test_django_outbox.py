@@ -16,80 +16,81 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.checker import Checker
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Outbox
-from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
 from tests.support.faulty_broker import Frame
+from tests.support.sdk.django import DjangoBank
 from tests.support.waiting import wait_for
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 TOPICS = "SELECT topic FROM tallymq_outbox ORDER BY row_id"
 
 
 @pytest.fixture(autouse=True)
-def fallback(world: World) -> Iterator[None]:  # noqa: F811 - fixtures
-    world.ask("DELETE FROM tallymq_outbox")
+def fallback(django_bank: DjangoBank) -> Iterator[None]:
+    django_bank.ask("DELETE FROM tallymq_outbox")
     # The previous test's client is closed, but its relay lease has not expired.
-    world.ask("DELETE FROM tallymq_relay")
+    django_bank.ask("DELETE FROM tallymq_relay")
     with override_settings(TALLYMQ={**settings.TALLYMQ, "FALLBACK": "outbox", "FALLBACK_AFTER_S": 0.5, "TIMEOUT_S": 5}):
         yield
-        world.tally.close()
+        django_bank.tally.close()
 
 
-def outbox_of(world: World) -> Outbox:  # noqa: F811 - fixtures
-    runtime = world.tally._host._runtime
+def outbox_of(django_bank: DjangoBank) -> Outbox:
+    runtime = django_bank.tally._host._runtime
     assert runtime is not None
     assert runtime._outbox is not None
     return runtime._outbox
 
 
-def test_djangos_atomic_block_falls_back_to_the_outbox(world: World) -> None:  # noqa: F811 - fixtures
+def test_djangos_atomic_block_falls_back_to_the_outbox(django_bank: DjangoBank) -> None:
     from tallymq.django import publish
 
-    with world.place.unreachable():
-        with transaction.atomic(using=world.alias):
-            world.take()
+    with django_bank.place.unreachable():
+        with transaction.atomic(using=django_bank.alias):
+            django_bank.take()
             publish("transfers", "first", key="it")
-        with pytest.raises(KeyError), transaction.atomic(using=world.alias):  # noqa: PT012
+        with pytest.raises(KeyError), transaction.atomic(using=django_bank.alias):  # noqa: PT012
             publish("transfers", "rolled back", key="it")
             raise KeyError
-        assert (world.balance(), world.ask(TOPICS)) == (900, [("transfers",)])
-    wait_for("the outbox empty", lambda: world.ask(TOPICS) == [])
-    assert world.bodies() == ["first"]
+        assert (django_bank.balance(), django_bank.ask(TOPICS)) == (900, [("transfers",)])
+    wait_for("the outbox empty", lambda: django_bank.ask(TOPICS) == [])
+    assert django_bank.bodies() == ["first"]
 
 
-def test_djangos_atomic_block_does_not_overtake_a_key_in_the_outbox(world: World) -> None:  # noqa: F811 - fixtures
+def test_djangos_atomic_block_does_not_overtake_a_key_in_the_outbox(django_bank: DjangoBank) -> None:
     from tallymq.django import publish
 
-    connection = connections[world.alias]
+    connection = connections[django_bank.alias]
     # No relay runs for this group, so its row stays.
     drive(adapter_of(connection), connection, outbox.defer("others", [outgoing("transfers", "first", key="held")]))
-    with transaction.atomic(using=world.alias):
+    with transaction.atomic(using=django_bank.alias):
         publish("transfers", "free", key="free")
         publish("transfers", "second", key="held")
-    assert world.bodies() == ["free"]
-    assert len(world.ask(TOPICS)) == 2
+    assert django_bank.bodies() == ["free"]
+    assert len(django_bank.ask(TOPICS)) == 2
 
 
-def test_messages_after_an_outbox_message_also_use_the_outbox(world: World) -> None:  # noqa: F811 - fixtures
+def test_messages_after_an_outbox_message_also_use_the_outbox(django_bank: DjangoBank) -> None:
     """Other transactions cannot see the row before it commits, and may find that the service is back."""
     from tallymq.django import publish
 
-    with transaction.atomic(using=world.alias):
-        with world.place.unreachable():
+    with transaction.atomic(using=django_bank.alias):
+        with django_bank.place.unreachable():
             publish("transfers", "1", key="it")
-        outbox_of(world).mark_available()
+        outbox_of(django_bank).mark_available()
         publish("transfers", "2", key="it")
-        assert world.place.transactions() == []
-        assert len(world.ask(TOPICS)) == 2
-        with pytest.raises(KeyError), transaction.atomic(using=world.alias):  # noqa: PT012
+        assert django_bank.place.transactions() == []
+        assert len(django_bank.ask(TOPICS)) == 2
+        with pytest.raises(KeyError), transaction.atomic(using=django_bank.alias):  # noqa: PT012
             publish("transfers", "lost with its savepoint", key="it")
             raise KeyError
-    wait_for("the outbox empty", lambda: world.ask(TOPICS) == [])
-    world.place.wait_until_idle()
-    assert [message.text() for message in world.place.messages("transfers")] == ["1", "2"]
+    wait_for("the outbox empty", lambda: django_bank.ask(TOPICS) == [])
+    django_bank.place.wait_until_idle()
+    assert [message.text() for message in django_bank.place.messages("transfers")] == ["1", "2"]
 
 
 def test_an_unacknowledged_half_message_is_not_committed_by_the_users_check(
-    world: World,  # noqa: F811 - fixtures
-    monkeypatch: pytest.MonkeyPatch,
+    django_bank: DjangoBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from tallymq.django import publish
 
@@ -98,44 +99,40 @@ def test_an_unacknowledged_half_message_is_not_committed_by_the_users_check(
 
     async def drop_first_reply(frame: Frame) -> None:
         unanswered.append(frame)
-        world.place.on_frame = None
+        django_bank.place.on_frame = None
         await frame.deliver_and_drop_reply()
 
     def check(half: HalfMessage) -> Decision:
         asked.append(half)
         return Decision.COMMIT
 
-    monkeypatch.setitem(world.tally.functions, "transfers", check)
-    world.tally.start()
-    world.place.on_frame = drop_first_reply
-    with transaction.atomic(using=world.alias):
+    monkeypatch.setitem(django_bank.tally.functions, "transfers", check)
+    django_bank.tally.start()
+    django_bank.place.on_frame = drop_first_reply
+    with transaction.atomic(using=django_bank.alias):
         publish("transfers", "once", key="it")
     assert unanswered
-    wait_for("the outbox empty", lambda: world.ask(TOPICS) == [])
-    world.place.advance(10)
-    assert world.bodies() == ["once"]
-    assert ([state for state, _by in world.settled()], asked) == (["rolled back"], [])
+    wait_for("the outbox empty", lambda: django_bank.ask(TOPICS) == [])
+    django_bank.place.advance(10)
+    assert django_bank.bodies() == ["once"]
+    assert ([state for state, _by in django_bank.settled()], asked) == (["rolled back"], [])
 
 
 def test_the_databases_error_is_raised_though_the_client_is_closed(
-    world: World,  # noqa: F811 - fixtures
-    monkeypatch: pytest.MonkeyPatch,
+    django_bank: DjangoBank, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from tallymq.django import atomic, publish
 
     def lose_the_connection() -> None:
-        world.tally.close()
+        django_bank.tally.close()
         raise OperationalError("It was lost.")
 
     with pytest.raises(OperationalError, match="It was lost"), atomic():  # noqa: PT012
         publish("transfers", "in doubt")
-        monkeypatch.setattr(connections[world.alias], "commit", lose_the_connection)
+        monkeypatch.setattr(connections[django_bank.alias], "commit", lose_the_connection)
 
 
-async def test_background_queries_bypass_djangos_pool(
-    project: None,  # noqa: F811 - fixtures
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_background_queries_bypass_djangos_pool(django_project: None, monkeypatch: pytest.MonkeyPatch) -> None:
     from tallymq.django.sources import source_of_alias
 
     # SQLite's backend has no pool, and refuses the option.

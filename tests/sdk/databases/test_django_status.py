@@ -10,23 +10,23 @@ from django.test.utils import override_settings
 
 from tallymq import TallyError
 from tallymq.memory import Broker
-from tests.sdk.adapters import DUPLICATE
-from tests.sdk.databases.test_django import World, postgres, project  # noqa: F401 - fixtures
+from tests.support.sdk.adapters import DUPLICATE
+from tests.support.sdk.django import DjangoBank
 
-pytestmark = pytest.mark.needs_postgres
+pytestmark = [pytest.mark.needs_postgres, pytest.mark.usefixtures("django_project")]
 
 
 @pytest.fixture
-def world(postgres: object) -> Iterator[World]:  # noqa: F811 - a fixture
+def world(django_postgres: None) -> Iterator[DjangoBank]:
     told = {"GROUP": "bank-a", "DATABASE": "postgresql", "CHECK_BY": "pg_xact_status"}
     with Broker() as place, override_settings(TALLYMQ={**told, "URL": place.url}):
-        made = World("postgresql", place)
+        made = DjangoBank("postgresql", place)
         made.prepare()
         yield made
         made.tally.close()
 
 
-def test_a_savepoint_rollback_in_djangos_atomic_block_rolls_its_half_messages_back(world: World) -> None:
+def test_a_savepoint_rollback_in_djangos_atomic_block_rolls_its_half_messages_back(world: DjangoBank) -> None:
     from tallymq.django import publish
 
     with transaction.atomic(using=world.alias):
@@ -43,7 +43,7 @@ def test_a_savepoint_rollback_in_djangos_atomic_block_rolls_its_half_messages_ba
     assert world.bodies() == ["released"]
 
 
-def test_a_transaction_cannot_commit_if_a_withdrawn_message_stays_in_doubt(world: World) -> None:
+def test_a_transaction_cannot_commit_if_a_withdrawn_message_stays_in_doubt(world: DjangoBank) -> None:
     from tallymq.django import publish
 
     with transaction.atomic(using=world.alias):
@@ -56,7 +56,7 @@ def test_a_transaction_cannot_commit_if_a_withdrawn_message_stays_in_doubt(world
     assert (world.balance(), world.place.messages("transfers")) == (1_000, [])
 
 
-def test_a_savepoint_rollback_in_the_sdks_block_discards_its_messages(world: World) -> None:
+def test_a_savepoint_rollback_in_the_sdks_block_discards_its_messages(world: DjangoBank) -> None:
     from tallymq.django import atomic, publish
 
     with atomic():
@@ -68,7 +68,7 @@ def test_a_savepoint_rollback_in_the_sdks_block_discards_its_messages(world: Wor
     assert world.bodies() == ["outer"]
 
 
-def test_nothing_is_sent_if_postgresql_rolls_back_at_commit(world: World) -> None:
+def test_nothing_is_sent_if_postgresql_rolls_back_at_commit(world: DjangoBank) -> None:
     from tallymq.django import publish
 
     with transaction.atomic(using=world.alias):
@@ -80,7 +80,7 @@ def test_nothing_is_sent_if_postgresql_rolls_back_at_commit(world: World) -> Non
     assert (world.balance(), world.settled(), world.bodies()) == (1_000, [("rolled back", "check")], [])
 
 
-def test_the_rollback_after_a_test_case_does_not_contact_the_broker(world: World) -> None:
+def test_the_rollback_after_a_test_case_does_not_contact_the_broker(world: DjangoBank) -> None:
     from tallymq.django import publish
 
     whole_class, one_test = transaction.atomic(using=world.alias), transaction.atomic(using=world.alias)

@@ -18,8 +18,11 @@ from tallymq._inbox.causes import Cause
 from tallymq.celery import InboxTask
 from tallymq.memory import Broker, SimulatedCrash
 from tallymq.types import Repeat
-from tests.sdk.databases.test_django import MARIADB, POSTGRES, WAIT_S, World, mariadb, postgres, project  # noqa: F401
-from tests.support.waiting import wait_for
+from tests.support.sdk.django import DjangoBank
+from tests.support.sdk.driver_params import MARIADB, POSTGRES
+from tests.support.waiting import WAIT_S, wait_for
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 GROUP, TOPIC = "shop.tasks", "shop.tasks.default"
 ALL_DATABASES = pytest.mark.parametrize("alias", ["default", POSTGRES, MARIADB])
@@ -30,7 +33,7 @@ def backend(**options):
     return override_settings(TASKS={"default": {**told, "OPTIONS": {"CONCURRENCY": 1, **options}}})
 
 
-class Shop(World):
+class Shop(DjangoBank):
     """A project with tasks."""
 
     def __init__(self, alias: str, place: Broker) -> None:
@@ -67,7 +70,7 @@ class Shop(World):
 
 
 @pytest.fixture(scope="module", autouse=True)
-def apps(project: None) -> Iterator[None]:  # noqa: F811 - a fixture
+def apps(django_project: None) -> Iterator[None]:
     with backend(), modify_settings(INSTALLED_APPS={"append": ["django_tasks", "tallymq.django.tasks"]}):
         yield
 
@@ -85,7 +88,7 @@ def mode() -> str:
 @pytest.fixture
 def shop(request: pytest.FixtureRequest, alias: str, mode: str) -> Iterator[Shop]:
     if alias != "default":
-        request.getfixturevalue({"postgresql": "postgres", "mysql": "mariadb"}[alias])
+        request.getfixturevalue({"postgresql": "django_postgres", "mysql": "django_mariadb"}[alias])
     told = {"GROUP": "shop", "DATABASE": alias, "MODE": mode}
     with Broker(make_topics=False) as place, override_settings(TALLYMQ={**told, "URL": place.url}):
         place.stop_clock()

@@ -9,10 +9,9 @@ from tallymq.databases.schema import table_names
 from tallymq.doctor import examine, examine_async
 from tallymq.relay.running import prepare
 from tallymq.relay.table import table_of
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk import adapters
-from tests.sdk.transactions.test_other_databases import SERVERS, run, sql
 from tests.support.ports import free_port
+from tests.support.sdk import adapters
+from tests.support.sdk.checks import SERVERS, run, sql
 
 on_servers = pytest.mark.parametrize("books", SERVERS, indirect=True)
 on_postgres = pytest.mark.parametrize("books", SERVERS[:1], indirect=True)
@@ -147,7 +146,7 @@ def test_rows_in_a_tenants_schema_are_found(books):
     assert ["acme.tallymq_outbox" in each.problem for each in found] == [True]
 
 
-def test_the_exit_code_tells_errors_from_warnings(path, bare):  # noqa: F811 - a fixture
+def test_the_exit_code_tells_errors_from_warnings(path, bare):
     books = adapters.sqlite_bank(path)
     run(books, sql("PRAGMA journal_mode = DELETE"))
     assert "fix: Run PRAGMA journal_mode = WAL" in bare("doctor", books.url()).out

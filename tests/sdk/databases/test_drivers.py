@@ -2,15 +2,10 @@
 
 import asyncio
 import contextlib
-import json
-import shutil
-import subprocess
 import sys
-import tempfile
 import threading
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import psycopg
 import psycopg2
@@ -24,9 +19,10 @@ from tallymq import ConfigurationError, Tally
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.checker import Checker
 from tallymq._db.sources import pools, source_of
-from tests.conftest import PYTHON314
-from tests.sdk import adapters
-from tests.sdk.adapters import SUBTRACT, on_cursor
+from tests.support.paths import PYTHON314
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import SUBTRACT, on_cursor
+from tests.support.sdk.processes import run_program
 from tests.support.servers import MariaDb, PgBouncer
 from tests.support.waiting import until
 
@@ -38,19 +34,6 @@ def pg(postgres):
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     return bank
-
-
-@pytest.fixture(scope="module")
-def certificates():
-    """Two authorities with a certificate each, in a folder that the server's user can read."""
-    folder = Path(tempfile.mkdtemp(prefix="tallymq-certificates-"))
-    for name in ("ours", "other"):
-        command = [sys.executable, "-m", "tallymq.cli", "certs", "--out", folder / name, "db"]
-        subprocess.run(command, check=True, capture_output=True)
-    for path in (folder, *folder.rglob("*")):
-        path.chmod(0o755)
-    yield folder
-    shutil.rmtree(folder)
 
 
 @pytest.fixture(scope="module")
@@ -72,12 +55,6 @@ async def outcomes(where):
         return await checker.outcomes([ID])
     finally:
         await checker.close()
-
-
-def run_program(python, source, *arguments):
-    ran = subprocess.run([python, "-c", source, *arguments], capture_output=True, text=True, timeout=120, check=False)
-    assert ran.returncode == 0, ran.stderr
-    return json.loads(ran.stdout)
 
 
 @pytest.mark.needs_mariadb

@@ -8,7 +8,7 @@ from flask_sqlalchemy import SQLAlchemy
 from sqlalchemy import event
 
 from tallymq import ConfigurationError, Retry, Step, Tally
-from tests.sdk import adapters
+from tests.support.sdk import adapters
 from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = pytest.mark.long

@@ -16,10 +16,10 @@ from tallymq._db import checker, sources, steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import by_url
 from tallymq.databases import schema
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_outbox import Seen, client, put, spend
-from tests.sdk.transactions.test_markers import MARKERS
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.outbox import Seen, client, put, spend
+from tests.support.sdk.statements import MARKERS
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 

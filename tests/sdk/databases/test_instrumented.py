@@ -6,10 +6,10 @@ import pkgutil
 import pytest
 from opentelemetry import trace
 
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, done, entered
-from tests.sdk.databases.test_adapters import Running, bank_of
-from tests.sdk.databases.test_slips import ALL, MORE, books, client, consume, end
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running, books, client, consume, end
+from tests.support.sdk.adapters import ADD, bank_of, done, entered
+from tests.support.sdk.driver_params import ALL_ADAPTERS
 from tests.support.traces import recorded
 
 pytestmark = pytest.mark.long
@@ -30,10 +30,10 @@ def instrumented(library, options):
 
 
 @pytest.mark.parametrize("options", [pytest.param({}, marks=pytest.mark.soak), OPTIONS], ids=["plain", "options"])
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", ALL_ADAPTERS)
 @pytest.mark.sample(14)
 async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, tmp_path, place):
-    bank = bank_of(request, tmp_path, MORE.get(name, name))
+    bank = bank_of(request, tmp_path, name)
 
     async def handle(db, credit):
         await credit(1)
@@ -66,7 +66,7 @@ async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, 
     "name", ["sqlite3", *(pytest.param(each, marks=pytest.mark.needs_postgres) for each in POLLED)]
 )
 async def test_a_service_migrates_and_polls_without_starting_traces(name, request, tmp_path, place):
-    bank = bank_of(request, tmp_path, MORE.get(name, name))
+    bank = bank_of(request, tmp_path, name)
     with contextlib.closing(bank.connect()) as connection:
         connection.cursor().execute("DROP TABLE tallymq_outbox")
         connection.commit()

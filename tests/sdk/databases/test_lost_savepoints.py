@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy.orm
 
 from tallymq import ConfigurationError, Tally
-from tests.sdk.adapters import DUPLICATE, SUBTRACT, sqlite_bank
+from tests.support.sdk.adapters import DUPLICATE, SUBTRACT, sqlite_bank
 
 
 @pytest.mark.parametrize("steps", ["save method", "save ROLLBACK", "save conflict", "ROLLBACK BEGIN save ROLLBACK"])

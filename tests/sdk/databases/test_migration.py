@@ -7,7 +7,7 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, OutcomeUnknown, Tally, Unavailable
 from tallymq.databases.schema import table_names
-from tests.sdk.databases.test_adapters import bank_of
+from tests.support.sdk.adapters import bank_of
 from tests.support.servers import PgBouncer
 from tests.support.waiting import wait_for
 

@@ -6,7 +6,7 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk import adapters
+from tests.support.sdk import adapters
 from tests.support.servers import Postgres
 
 

@@ -16,12 +16,16 @@ from django.test.utils import override_settings
 
 from tallymq import Retry
 from tallymq.memory import SimulatedCrash
-from tests.sdk.adapters import ADD, DUPLICATE, Kit, done, entered
-from tests.sdk.databases.test_adapters import WAIT_S, Running
-from tests.sdk.databases.test_django import mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.databases.test_slips import kit  # noqa: F401 - a fixture
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import ADD, DUPLICATE, Kit, done, entered
+from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
+from tests.support.waiting import WAIT_S
 
-pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning")]
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::sqlalchemy.exc.SAWarning"),
+    pytest.mark.usefixtures("django_project"),
+]
 
 STEPS = {"publish": 16, "write": 2, "commit": 3, "rollback": 2, "COMMIT": 1, "ROLLBACK": 1, "BEGIN": 0.5}
 STEPS |= {"script": 0.5, "ddl": 0.5, "error": 1, "fatal": 0.5, "raise": 1}
@@ -29,6 +33,8 @@ BLOCKS = {"savepoint": 4, "by hand": 4, "with": 2, "try": 2, "try and roll back"
 FEW = [*range(16), 158]
 """Seed 158 goes on after an error with which SQLite has rolled back."""
 SIZES = [pytest.param(FEW, id="few"), pytest.param(range(16, 250), id="many", marks=pytest.mark.soak)]
+
+kit = kit_fixture(ALL_ADAPTERS)
 
 
 def generate(rng, depth=0):
@@ -44,7 +50,7 @@ class Program:
 
     runs = itertools.count()
 
-    def __init__(self, seed, kit, db, publish, savepoint, *, owns_transaction=False):  # noqa: F811 - a fixture
+    def __init__(self, seed, kit, db, publish, savepoint, *, owns_transaction=False):
         self.seed, self.kit, self.db, self.publish, self.savepoint = seed, kit, db, publish, savepoint
         self.owns_transaction = owns_transaction
 
@@ -115,7 +121,7 @@ def check_books(place, ask):
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
 @pytest.mark.sample(30)
-async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
+async def test_senders(kit, place, mode, seeds):
     async with Running(kit.client(place.url, group="bank", checker=kit.where, mode=mode), kit) as tally:
         for seed in seeds:
             maybe_crash(place, seed, mode)
@@ -137,7 +143,7 @@ async def test_senders(kit, place, mode, seeds):  # noqa: F811 - a fixture
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
 @pytest.mark.sample(24)
-async def test_handlers(kit, place, mode, group_commit, seeds):  # noqa: F811 - a fixture
+async def test_handlers(kit, place, mode, group_commit, seeds):
     tally = kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
 
     async def handle(message, db):
@@ -156,21 +162,23 @@ async def test_handlers(kit, place, mode, group_commit, seeds):  # noqa: F811 - 
 
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
-def test_django(world, mode, seeds):  # noqa: F811 - a fixture
+def test_django(django_bank, mode, seeds):
     from tallymq.django import atomic, publish
 
-    of_django = Kit(None, None, None, lambda _db, sql: world.ask(sql))
+    of_django = Kit(None, None, None, lambda _db, sql: django_bank.ask(sql))
 
     async def run(seed, db):
-        await Program(seed, of_django, db, publish, lambda: transaction.atomic(world.alias)).run()
+        await Program(seed, of_django, db, publish, lambda: transaction.atomic(django_bank.alias)).run()
 
     with override_settings(TALLYMQ={**settings.TALLYMQ, "MODE": mode}):
         blocking = of_django.as_handler(run)
-        world.tally.consumer("in", group="bank", concurrency=1, retry=Retry(1))(lambda m, db: blocking(m.json(), db))
+        django_bank.tally.consumer("in", group="bank", concurrency=1, retry=Retry(1))(
+            lambda m, db: blocking(m.json(), db)
+        )
         for seed in seeds:
-            world.tally.publish("in", seed + 2_000)
-            for offset, block in ((0, atomic()), (1_000, transaction.atomic(world.alias))):
+            django_bank.tally.publish("in", seed + 2_000)
+            for offset, block in ((0, atomic()), (1_000, transaction.atomic(django_bank.alias))):
                 with contextlib.suppress(Exception), block:
-                    blocking(seed + offset, connections[world.alias])
-        world.tally.start()
-        check_books(world.place, world.ask)
+                    blocking(seed + offset, connections[django_bank.alias])
+        django_bank.tally.start()
+        check_books(django_bank.place, django_bank.ask)

@@ -12,10 +12,10 @@ from tallymq import AsyncTally, Message, Tally
 from tallymq._db import sources
 from tallymq._db.sources import by_url
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk import adapters
-from tests.sdk.databases.test_adapters import WAIT_S, place  # noqa: F401 - fixtures
+from tests.support.sdk import adapters
 from tests.support.servers import Postgres
 from tests.support.tcp_proxy import TcpProxy
+from tests.support.waiting import WAIT_S
 
 pytestmark = pytest.mark.needs_postgres
 RETURNING = " RETURNING balance"
@@ -29,7 +29,7 @@ def bank(postgres: Postgres) -> adapters.Bank:
     return made
 
 
-def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:  # noqa: F811 - fixtures
+def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:
     def connect() -> psycopg.Connection:
         return psycopg.connect(bank.url(), cursor_factory=psycopg.RawCursor)
 
@@ -47,7 +47,7 @@ def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters
     assert bank.balance() == 901
 
 
-async def test_an_async_raw_cursor_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:  # noqa: F811 - fixtures
+async def test_an_async_raw_cursor_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:
     async def connect() -> psycopg.AsyncConnection:
         return await psycopg.AsyncConnection.connect(bank.url(), cursor_factory=psycopg.AsyncRawCursor)
 
@@ -66,11 +66,7 @@ async def test_an_async_raw_cursor_is_not_used_for_our_statements(bank: adapters
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_a_pipeline_commits_with_and_without_messages(
-    bank: adapters.Bank,
-    place: Broker,  # noqa: F811 - fixtures
-    autocommit: bool,
-) -> None:
+def test_a_pipeline_commits_with_and_without_messages(bank: adapters.Bank, place: Broker, autocommit: bool) -> None:
     with (
         Tally(place.url, group="bank-a", checker=bank.url()) as tally,
         psycopg.connect(bank.url(), autocommit=autocommit) as connection,
@@ -88,9 +84,7 @@ def test_a_pipeline_commits_with_and_without_messages(
 
 @pytest.mark.parametrize("autocommit", [True, False])
 async def test_an_async_pipeline_commits_with_and_without_messages(
-    bank: adapters.Bank,
-    place: Broker,  # noqa: F811 - fixtures
-    autocommit: bool,
+    bank: adapters.Bank, place: Broker, autocommit: bool
 ) -> None:
     async def connect() -> psycopg.AsyncConnection:
         return await psycopg.AsyncConnection.connect(bank.url(), autocommit=autocommit)
@@ -146,11 +140,7 @@ async def test_handler_connections_use_named_statements_except_behind_pgbouncer(
 
 
 @pytest.mark.parametrize("by_url", [True, False])
-def test_a_database_without_an_encoding_is_read_like_any_other(
-    postgres: Postgres,
-    place: Broker,  # noqa: F811 - a fixture
-    by_url: bool,
-) -> None:
+def test_a_database_without_an_encoding_is_read_like_any_other(postgres: Postgres, place: Broker, by_url: bool) -> None:
     """SQL_ASCII is the default of a server initialized under LANG=C. psycopg returns its text as bytes."""
     name = f"plain_{by_url}".lower()
     with contextlib.closing(postgres.connect()) as server:

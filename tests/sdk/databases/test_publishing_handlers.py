@@ -9,11 +9,11 @@ import psycopg
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Reject, Retry, Tally
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, done, entered, raise_if
-from tests.sdk.conftest import balance
-from tests.sdk.databases.test_adapters import WAIT_S, Running, kit, publish  # noqa: F401 - a fixture
-from tests.support.waiting import until, wait_for
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running, publish
+from tests.support.sdk.adapters import ADD, done, entered, raise_if
+from tests.support.sdk.banks import balance
+from tests.support.waiting import WAIT_S, until, wait_for
 
 ONCE = Retry(1, "1s")
 
@@ -28,7 +28,7 @@ def client(place, path, kind=Tally, **options):
 
 @pytest.mark.sample(12)
 @pytest.mark.parametrize("batch", [0, 8])
-async def test_a_handlers_messages_commit_with_its_effect(kit, place, batch):  # noqa: F811 - a fixture
+async def test_a_handlers_messages_commit_with_its_effect(kit, place, batch):
     tally = kit.client(place.url, group="bank-b", checker=kit.where, inbox=kit.where)
 
     async def credit(given, db):
@@ -161,7 +161,7 @@ def test_another_schema_matters_only_for_markers(place, postgres, check_by, sent
 
 
 @pytest.mark.sample(6)
-async def test_the_inbox_and_the_checker_may_reach_one_database_in_different_ways(kit, place):  # noqa: F811 - a fixture
+async def test_the_inbox_and_the_checker_may_reach_one_database_in_different_ways(kit, place):
     tally = kit.client(place.url, group="bank-b", checker=kit.bank.connect, inbox=kit.where)
 
     async def answer(message, db):

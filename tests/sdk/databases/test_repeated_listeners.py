@@ -7,7 +7,7 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import ConfigurationError, Tally
-from tests.sdk.conftest import balance
+from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.usefixtures("unlogged_call_sites")

@@ -13,10 +13,12 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import AsyncTally, Tally
 from tallymq.memory import Broker
 from tallymq.proto import admin_pb2
-from tests.sdk import adapters
-from tests.sdk.adapters import SUBTRACT
-from tests.sdk.databases.test_django import MARIADB, POSTGRES, mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.transactions.test_transactions import wait_decided
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import SUBTRACT
+from tests.support.sdk.driver_params import MARIADB, POSTGRES
+from tests.support.sdk.transactions import wait_decided
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 REPORTED = ("rolled back", "call")
 DRIVERS = {"sqlite": "pysqlite", "postgresql": "psycopg", "mysql": "pymysql"}
@@ -132,11 +134,11 @@ def test_a_commit_that_the_database_refuses_to_a_session(broker, bank, engine):
         assert outcomes(broker) == [REPORTED]
 
 
-def test_the_rollbacks_of_djangos_test_case(world):  # noqa: F811 - a fixture
+def test_the_rollbacks_of_djangos_test_case(django_bank):
     from tallymq.django import publish
 
     class Orders(TestCase):
-        databases = frozenset({world.alias})
+        databases = frozenset({django_bank.alias})
 
         @classmethod
         def setUpTestData(cls):
@@ -144,29 +146,29 @@ def test_the_rollbacks_of_djangos_test_case(world):  # noqa: F811 - a fixture
 
         def test_order(self):
             publish("transfers", "of the test")
-            with self.captureOnCommitCallbacks(using=world.alias, execute=True):
+            with self.captureOnCommitCallbacks(using=django_bank.alias, execute=True):
                 publish("transfers", "captured")
-            assert world.bodies() == ["captured"]
+            assert django_bank.bodies() == ["captured"]
 
-    world.place.stop_clock()
+    django_bank.place.stop_clock()
     result = unittest.TestSuite([Orders("test_order")]).run(unittest.TestResult())
     assert (result.errors, result.failures) == ([], [])
-    assert sorted(world.settled()) == [("committed", "call"), REPORTED, REPORTED]
+    assert sorted(django_bank.settled()) == [("committed", "call"), REPORTED, REPORTED]
 
 
 @pytest.mark.parametrize("has_committed", [False, True])
-def test_a_rollback_of_djangos_own_block(world, has_committed):  # noqa: F811 - a fixture
+def test_a_rollback_of_djangos_own_block(django_bank, has_committed):
     from tallymq.django import publish
 
-    world.place.stop_clock()
-    world.tally.start()
-    with transaction.atomic(world.alias):
-        world.take()
+    django_bank.place.stop_clock()
+    django_bank.tally.start()
+    with transaction.atomic(django_bank.alias):
+        django_bank.take()
         publish("transfers", "one")
         if has_committed:
-            connections[world.alias].connection.commit()
-        transaction.set_rollback(True, world.alias)
-    world.place.wait_until_idle()
-    world.place.advance(7)
+            connections[django_bank.alias].connection.commit()
+        transaction.set_rollback(True, django_bank.alias)
+    django_bank.place.wait_until_idle()
+    django_bank.place.advance(7)
     expected = ([("committed", "check")], 900) if has_committed else ([REPORTED], 1_000)
-    assert (world.settled(), world.balance()) == expected
+    assert (django_bank.settled(), django_bank.balance()) == expected

@@ -22,10 +22,10 @@ from tallymq._db.drivers.sqlite import SqliteAdapter
 from tallymq._db.sources import source_of
 from tallymq._inbox.claim import InboxClaim, RolledBack
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import Bank, Kit, delivered
-from tests.sdk.databases.test_adapters import WAIT_S
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import Bank, Kit, delivered
 from tests.support.servers import MariaDb, Postgres
+from tests.support.waiting import WAIT_S
 
 AUTOCOMMIT = {"isolation_level": "AUTOCOMMIT"}
 DJANGO = """
@@ -40,7 +40,7 @@ django.setup()
 
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq.django.sources import source_of_alias
-from tests.sdk.adapters import DUPLICATE, Kit, delivered
+from tests.support.sdk.adapters import DUPLICATE, Kit, delivered
 
 
 def run(connection, sql):

@@ -20,23 +20,24 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq._db.guard.undone import has_undone
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, Bank, Kit
-from tests.sdk.databases.test_adapters import Running, bank_of, place  # noqa: F401 - fixtures
-from tests.sdk.databases.test_django import MARIADB, POSTGRES, World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.support.sdk import adapters, drivers
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import ADD, Bank, Kit, bank_of
+from tests.support.sdk.django import DjangoBank
+from tests.support.sdk.driver_params import MARIADB, POSTGRES
+from tests.support.sdk.statements import AFTER, TAKE, UNDOES
 from tests.support.servers import Postgres
 
-TAKE = "UPDATE account SET balance = balance - 100 WHERE id = 'it'"
-UNDOES = "INSERT OR ROLLBACK INTO account VALUES ('it', 0)"
+pytestmark = pytest.mark.usefixtures("django_project")
+
 DEADLOCKS = "INSERT INTO account VALUES ('other', 0)"
-AFTER = "INSERT INTO account VALUES ('after', 0)"
 CONNECTION = "sqlalchemy-connection-"
 """The prefix of adapters that use a SQLAlchemy connection instead of a session."""
 NAMES = [
-    *adapters.SQLITE,
+    *drivers.SQLITE,
     CONNECTION + "pysqlite",
     "sqlalchemy-async-aiosqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in (*adapters.MYSQL, CONNECTION + "pymysql")),
+    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in (*drivers.MYSQL, CONNECTION + "pymysql")),
 ]
 Undo = Callable[[], str]
 
@@ -47,7 +48,7 @@ async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[K
         bank = adapters.sqlite_bank(tmp_path / "bank.db")
         bank.prepare()
     else:
-        bank = bank_of(request, tmp_path, adapters.MYSQL[0])
+        bank = bank_of(request, tmp_path, drivers.MYSQL[0])
     made = await adapters.make(request.param, bank)
     yield replace(made, sessions=None) if request.param.startswith(CONNECTION) else made
     await made.close()
@@ -115,7 +116,7 @@ async def go_on_async(kit: Kit, tally: Any, undo: Undo) -> None:
 
 
 @pytest.mark.sample(3)
-async def test_work_that_the_database_rolled_back_sends_nothing(kit: Kit, place: Broker) -> None:  # noqa: F811 - fixtures
+async def test_work_that_the_database_rolled_back_sends_nothing(kit: Kit, place: Broker) -> None:
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
         with undoing(kit.bank) as undo, pytest.raises(ConfigurationError, match="the database undid it"):
             await (go_on_async(kit, tally, undo) if kit.is_async else asyncio.to_thread(go_on, kit, tally, undo))
@@ -125,10 +126,7 @@ async def test_work_that_the_database_rolled_back_sends_nothing(kit: Kit, place:
     assert (kit.bank.balance(), len(place.messages("transfers"))) == (900, 1)
 
 
-def test_a_session_that_joins_a_rolled_back_transaction_sends_nothing(
-    tmp_path: Path,
-    place: Broker,  # noqa: F811 - a fixture
-) -> None:
+def test_a_session_that_joins_a_rolled_back_transaction_sends_nothing(tmp_path: Path, place: Broker) -> None:
     bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     engine, sessions = create_engine(bank.url("pysqlite")), sessionmaker()
@@ -150,7 +148,7 @@ def test_a_session_that_joins_a_rolled_back_transaction_sends_nothing(
     engine.dispose()
 
 
-async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Path, place: Broker) -> None:  # noqa: F811 - a fixture
+async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Path, place: Broker) -> None:
     bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     engine, sessions = create_async_engine(bank.url("aiosqlite")), async_sessionmaker()
@@ -173,7 +171,7 @@ async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Pat
 
 
 @pytest.mark.needs_postgres
-async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_the_markers(postgres, place):  # noqa: F811 - fixtures
+async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_the_markers(postgres, place):
     """Its dialect handles errors in a method of its own."""
 
     def audit(session):
@@ -198,8 +196,7 @@ async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_t
 
 @pytest.mark.needs_postgres
 def test_nothing_is_sent_if_a_listener_catches_a_postgresql_error_after_the_markers(
-    postgres: Postgres,  # noqa: F811 - fixtures
-    place: Broker,  # noqa: F811 - fixtures
+    postgres: Postgres, place: Broker
 ) -> None:
     """COMMIT then rolls back silently."""
     bank = adapters.postgres_bank(postgres)
@@ -236,8 +233,8 @@ def test_a_deadlock_is_known_by_its_number_wherever_a_driver_has_it() -> None:
         assert has_undone("mysql", error, lambda: True, lambda _sql: 0)
 
 
-def bank_of_world(world: World, request: pytest.FixtureRequest) -> Bank:  # noqa: F811 - a fixture
-    if world.alias == "mysql":
+def bank_of_world(django_bank: DjangoBank, request: pytest.FixtureRequest) -> Bank:
+    if django_bank.alias == "mysql":
         return adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     return adapters.sqlite_bank(Path())
 
@@ -245,35 +242,31 @@ def bank_of_world(world: World, request: pytest.FixtureRequest) -> Bank:  # noqa
 @pytest.mark.parametrize("is_ours", [True, False])
 @pytest.mark.parametrize("is_before", [True, False])
 def test_django_sends_nothing_for_rolled_back_work(
-    world: World,  # noqa: F811 - a fixture
-    request: pytest.FixtureRequest,
-    is_ours: bool,
-    is_before: bool,
+    django_bank: DjangoBank, request: pytest.FixtureRequest, is_ours: bool, is_before: bool
 ) -> None:
     """PostgreSQL rejects further statements by itself, but accepts COMMIT."""
     from tallymq.django import atomic, publish
 
     def work(undo: Undo) -> None:
-        world.ask(TAKE)
+        django_bank.ask(TAKE)
         if is_before:
             publish("transfers", "undone")
         with pytest.raises(Error):
-            world.ask(undo())
+            django_bank.ask(undo())
         if is_before:
-            world.ask(AFTER)
+            django_bank.ask(AFTER)
         else:
             publish("transfers", "undone")
 
-    block = atomic() if is_ours else transaction.atomic(using=world.alias)
-    with undoing(bank_of_world(world, request)) as undo, pytest.raises((ConfigurationError, Error)), block:
+    block = atomic() if is_ours else transaction.atomic(using=django_bank.alias)
+    with undoing(bank_of_world(django_bank, request)) as undo, pytest.raises((ConfigurationError, Error)), block:
         work(undo)
-    world.place.advance(6.1)
-    assert (world.balance(), world.bodies()) == (1_000, [])
+    django_bank.place.advance(6.1)
+    assert (django_bank.balance(), django_bank.bodies()) == (1_000, [])
 
 
 def test_nothing_is_sent_if_an_execute_wrapper_hides_the_error(
-    world: World,  # noqa: F811 - a fixture
-    request: pytest.FixtureRequest,
+    django_bank: DjangoBank, request: pytest.FixtureRequest
 ) -> None:
     from tallymq.django import atomic, publish
 
@@ -282,34 +275,39 @@ def test_nothing_is_sent_if_an_execute_wrapper_hides_the_error(
             return execute(*others)
 
     def work(undo: Undo) -> None:
-        world.ask(TAKE)
-        world.ask(undo())
-        world.ask(AFTER)
+        django_bank.ask(TAKE)
+        django_bank.ask(undo())
+        django_bank.ask(AFTER)
         publish("transfers", "undone")
 
-    wrapper = connections[world.alias].execute_wrapper(hide)
-    with undoing(bank_of_world(world, request)) as undo, pytest.raises((ConfigurationError, Error)), atomic(), wrapper:
+    wrapper = connections[django_bank.alias].execute_wrapper(hide)
+    with (
+        undoing(bank_of_world(django_bank, request)) as undo,
+        pytest.raises((ConfigurationError, Error)),
+        atomic(),
+        wrapper,
+    ):
         work(undo)
-    assert (world.balance(), world.bodies()) == (1_000, [])
+    assert (django_bank.balance(), django_bank.bodies()) == (1_000, [])
 
 
-@pytest.mark.parametrize("world", [POSTGRES], indirect=True)
-def test_nothing_is_sent_if_postgresql_answers_commit_with_a_rollback(world: World) -> None:  # noqa: F811 - a fixture
+@pytest.mark.parametrize("django_bank", [POSTGRES], indirect=True)
+def test_nothing_is_sent_if_postgresql_answers_commit_with_a_rollback(django_bank: DjangoBank) -> None:
     """PostgreSQL raises no error, so Django assumes that the transaction committed."""
     from tallymq.django import publish
 
-    with transaction.atomic(using=world.alias):
-        world.ask(TAKE)
+    with transaction.atomic(using=django_bank.alias):
+        django_bank.ask(TAKE)
         publish("transfers", "undone")
         with pytest.raises(Error):
-            world.ask(adapters.DUPLICATE)
-    assert (world.balance(), world.bodies()) == (1_000, [])
-    world.place.advance(6.1)
-    assert (world.settled(), world.bodies()) == ([("rolled back", "check")], [])
+            django_bank.ask(adapters.DUPLICATE)
+    assert (django_bank.balance(), django_bank.bodies()) == (1_000, [])
+    django_bank.place.advance(6.1)
+    assert (django_bank.settled(), django_bank.bodies()) == ([("rolled back", "check")], [])
 
 
-@pytest.mark.parametrize("world", [POSTGRES, MARIADB], indirect=True)
-def test_a_commit_is_seen_at_once_past_a_proxy_that_reads_from_a_replica(world: World) -> None:  # noqa: F811 - a fixture
+@pytest.mark.parametrize("django_bank", [POSTGRES, MARIADB], indirect=True)
+def test_a_commit_is_seen_at_once_past_a_proxy_that_reads_from_a_replica(django_bank: DjangoBank) -> None:
     """The replica lags and does not have the marker yet."""
     from tallymq.django import publish
 
@@ -318,36 +316,40 @@ def test_a_commit_is_seen_at_once_past_a_proxy_that_reads_from_a_replica(world: 
             sql = sql.replace("FROM tallymq_txn WHERE", "FROM tallymq_txn WHERE 1 = 0 AND")
         return execute(sql, *others)
 
-    with connections[world.alias].execute_wrapper(ask_replica), transaction.atomic(using=world.alias):
-        world.ask(TAKE)
+    with connections[django_bank.alias].execute_wrapper(ask_replica), transaction.atomic(using=django_bank.alias):
+        django_bank.ask(TAKE)
         publish("transfers", "told")
-    assert (world.balance(), world.bodies()) == (900, ["told"])
+    assert (django_bank.balance(), django_bank.bodies()) == (900, ["told"])
 
 
-def test_nothing_is_sent_after_a_manual_savepoint_rollback(world: World) -> None:  # noqa: F811 - a fixture
+def test_nothing_is_sent_after_a_manual_savepoint_rollback(django_bank: DjangoBank) -> None:
     from tallymq.django import publish
 
-    with transaction.atomic(using=world.alias):
-        savepoint = transaction.savepoint(using=world.alias)
-        world.ask(TAKE)
+    with transaction.atomic(using=django_bank.alias):
+        savepoint = transaction.savepoint(using=django_bank.alias)
+        django_bank.ask(TAKE)
         publish("transfers", "undone")
-        transaction.savepoint_rollback(savepoint, using=world.alias)
-    world.place.advance(6.1)
-    assert (world.balance(), world.settled(), world.bodies()) == (1_000, [("rolled back", "call")], [])
+        transaction.savepoint_rollback(savepoint, using=django_bank.alias)
+    django_bank.place.advance(6.1)
+    assert (django_bank.balance(), django_bank.settled(), django_bank.bodies()) == (
+        1_000,
+        [("rolled back", "call")],
+        [],
+    )
 
 
-@pytest.mark.parametrize("world", ["default"], indirect=True)
-def test_in_a_block_of_another_database_alone_nothing_is_published(world: World) -> None:  # noqa: F811 - a fixture
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_in_a_block_of_another_database_alone_nothing_is_published(django_bank: DjangoBank) -> None:
     """The message would be visible at once, even if the block were rolled back."""
     from tallymq.django import publish, tally
 
     with pytest.raises(ConfigurationError, match="open on the database 'other'"), transaction.atomic(using="other"):
         publish("transfers", "too early")
-    assert world.bodies() == []
+    assert django_bank.bodies() == []
     with transaction.atomic(using="other"):
         tally().publish("transfers", "on purpose")
     around = transaction.atomic(using="other")
     around._from_testcase = True
     with around:
         publish("transfers", "in a test")
-    assert world.bodies() == ["in a test", "on purpose"]
+    assert django_bank.bodies() == ["in a test", "on purpose"]

@@ -11,9 +11,10 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import ConfigurationError, Tally
 from tallymq._db.guard.control import CACHED_CHARACTERS_MAX, parts_of
 from tallymq._db.guard.savepoints import Savepoints
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, DUPLICATE, done, entered
-from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import ADD, DUPLICATE, done, entered
+from tests.support.waiting import WAIT_S
 
 
 @pytest.mark.parametrize(
@@ -86,7 +87,7 @@ def test_only_short_statements_are_cached():
     assert parts_of("postgresql", "CALL p()") != parts_of("mysql", "CALL p()")
 
 
-async def nest(kit, connection, publish, savepoint):  # noqa: F811 - a fixture
+async def nest(kit, connection, publish, savepoint):
     """Credit and publish powers of two in savepoints. Only 2, 4 and 64 are kept."""
 
     async def credit(amount):
@@ -116,7 +117,7 @@ async def sent(place):
     return sorted(message.json() for message in place.messages("transfers"))
 
 
-async def test_savepoints_withdraw_their_messages_at_any_depth(kit, place):  # noqa: F811 - a fixture
+async def test_savepoints_withdraw_their_messages_at_any_depth(kit, place):
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally, kit.open() as db:
         own = getattr(db, "begin_nested", None) or getattr(db, "transaction", None)
         for savepoint in (None, own):

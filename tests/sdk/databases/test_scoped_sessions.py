@@ -10,7 +10,7 @@ from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker, cre
 from sqlalchemy.orm import scoped_session, sessionmaker
 
 from tallymq import AsyncTally, Retry, Tally
-from tests.sdk.conftest import balance
+from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
 pytestmark = pytest.mark.usefixtures("unlogged_call_sites")

@@ -8,8 +8,8 @@ from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk.conftest import Bank, balance
-from tests.sdk.databases.test_sqlalchemy import Account
+from tests.support.sdk.banks import Bank, balance
+from tests.support.sdk.sqlalchemy import Account
 
 
 @pytest.fixture

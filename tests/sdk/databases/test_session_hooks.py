@@ -8,10 +8,10 @@ from sqlalchemy.orm import Session, SessionTransaction, sessionmaker
 
 from tallymq import ConfigurationError, DeliveryPath, Tally, Unavailable, UnknownTopic
 from tallymq.memory import Broker
-from tests.sdk.conftest import Bank
-from tests.sdk.databases.test_sqlalchemy import Account, begin_by_ourselves, bodies
-from tests.sdk.transactions.test_transactions import transactions, wait_decided
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.sqlalchemy import Account, begin_by_ourselves
+from tests.support.sdk.transactions import bodies, transactions, wait_decided
 from tests.support.waiting import wait_for
 
 Place = tuple[Tally, "sessionmaker[Session]"]

@@ -14,64 +14,15 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from tallymq import ConfigurationError, Decline, Retry, Step, Tally
 from tallymq._db import patches
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, DUPLICATE, done, entered
-from tests.sdk.databases.test_adapters import NAMES, WAIT_S, Running, bank_of
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running, books, client, consume, end, only
+from tests.support.sdk.adapters import ADD, DUPLICATE, done, entered
+from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
 
 POSTGRES, MARIADB = pytest.mark.needs_postgres, pytest.mark.needs_mariadb
-MORE = {"sqlalchemy-session-psycopg2": "psycopg", "mysqlclient": "pymysql"}
-"""Further adapters, each with another one of its database."""
-ALL = [
-    *NAMES,
-    pytest.param("sqlalchemy-session-psycopg2", marks=POSTGRES),
-    pytest.param("mysqlclient", marks=[MARIADB, pytest.mark.needs_mysqlclient]),
-]
 
 
-@pytest.fixture(params=ALL)
-async def kit(request, tmp_path):
-    made = await adapters.make(request.param, bank_of(request, tmp_path, MORE.get(request.param, request.param)))
-    yield made
-    await made.close()
-
-
-def only(*names):
-    return pytest.mark.parametrize(
-        "kit", [each for each in ALL if getattr(each, "values", [each])[0] in names], indirect=True
-    )
-
-
-async def end(db, verb):
-    await done(getattr(db, verb)() if hasattr(db, verb) else db.execute(verb))
-
-
-async def books(kit, place):
-    """Return the sum that was credited, and the sum that was published."""
-    await place.until_idle(WAIT_S)
-    return kit.bank.balance() - 1_000, sum(message.json() for message in place.messages("out"))
-
-
-def client(kit, place, **options):
-    place.create_topic("out")
-    return kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, **options)
-
-
-async def consume(kit, place, handle, count=1, **options):
-    """Handle messages with `handle(db, credit)`, where `credit` books an amount and publishes it."""
-    tally = client(kit, place)
-
-    async def credit(db, amount):
-        await done(kit.run(db, f"{ADD}{amount} WHERE id = 'it'"))
-        tally.publish(db, "out", amount)
-
-    async def handler(_message, db):
-        await handle(db, functools.partial(credit, db))
-
-    tally.consumer("in", group="bank", concurrency=1, retry=Retry(1), **options)(kit.as_handler(handler))
-    for number in range(count):
-        await done(tally.publish("in", number))
-    async with Running(tally, kit):
-        return await books(kit, place)
+kit = kit_fixture(ALL_ADAPTERS)
 
 
 async def test_a_commit_in_a_block_waits_for_its_end(kit, place):

@@ -9,10 +9,10 @@ from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.sql import pruning
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, delivered, done, entered
-from tests.sdk.databases.test_adapters import WAIT_S, Running
-from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
+from tests.support.sdk import adapters, drivers
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import ADD, delivered, done, entered
+from tests.support.waiting import WAIT_S
 
 pytestmark = pytest.mark.needs_mariadb
 
@@ -34,7 +34,7 @@ def broker():
         yield made
 
 
-@pytest.fixture(params=adapters.MYSQL)
+@pytest.fixture(params=drivers.MYSQL)
 async def kit(request, bank):
     made = await adapters.make(request.param, bank)
     yield made

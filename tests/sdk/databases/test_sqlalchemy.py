@@ -9,39 +9,18 @@ from sqlalchemy import create_engine, event, text
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.ext.asyncio import AsyncSession, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, sessionmaker
+from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, DeliveryPath, Tally, UnknownTopic
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import ask, balance
-from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.sqlalchemy import Account, begin_by_ourselves
+from tests.support.sdk.transactions import bodies, transactions, wait_decided
 from tests.support.waiting import wait_for
 
 COMMITTED = admin_pb2.TRANSACTION_STATE_COMMITTED
 ROLLED_BACK = admin_pb2.TRANSACTION_STATE_ROLLED_BACK
-
-
-class Base(DeclarativeBase):
-    pass
-
-
-class Account(Base):
-    __tablename__ = "account"
-    id: Mapped[str] = mapped_column(primary_key=True)
-    balance: Mapped[int]
-
-
-def begin_by_ourselves(engine: Engine) -> None:
-    """Apply SQLAlchemy's recipe for savepoints on SQLite, whose driver begins transactions too late."""
-
-    @event.listens_for(engine, "connect")
-    def leave_begin_to_us(connection: object, _record: object) -> None:
-        connection.isolation_level = None
-
-    @event.listens_for(engine, "begin")
-    def begin(connection: object) -> None:
-        connection.exec_driver_sql("BEGIN")
 
 
 @pytest.fixture
@@ -63,10 +42,6 @@ def sessions(tally: Tally, engine: Engine) -> "sessionmaker[Session]":
     maker = sessionmaker(engine)
     tally.bind(maker)
     return maker
-
-
-def bodies(cluster: Cluster, topic: str, count: int) -> list[str]:
-    return sorted(message.text() for message in received(cluster, topic, count))
 
 
 @pytest.mark.usefixtures("quick_marker_deletion")

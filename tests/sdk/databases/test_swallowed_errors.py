@@ -4,15 +4,18 @@ import contextlib
 
 import pytest
 
-from tests.sdk.adapters import done, entered
-from tests.sdk.databases.test_adapters import Running
-from tests.sdk.databases.test_django import mariadb, postgres, project, world  # noqa: F401 - fixtures
-from tests.sdk.databases.test_slips import client, kit, only  # noqa: F401 - a fixture
+from tests.support.sdk.adapter_clients import Running, client, only
+from tests.support.sdk.adapters import done, entered
+from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 UNENCODABLE = {"secret": object()}
 SCRIPTS = pytest.mark.parametrize(
     ("script", "errors"), [("fail", 1), ("publish fail", 1), ("fail publish", 0), ("undone", 0), ("fail undone", 1)]
 )
+
+kit = kit_fixture(ALL_ADAPTERS)
 
 
 @pytest.fixture(autouse=True)
@@ -33,7 +36,7 @@ async def run(script, publish, savepoint):
 
 @SCRIPTS
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
-async def test_in_a_block(kit, place, caplog, script, errors):  # noqa: F811 - a fixture
+async def test_in_a_block(kit, place, caplog, script, errors):
     async with Running(client(kit, place), kit) as tally, kit.open() as db:
         for _again in range(2):
             async with entered(tally.transaction(db)) as tx:
@@ -43,7 +46,7 @@ async def test_in_a_block(kit, place, caplog, script, errors):  # noqa: F811 - a
 
 @SCRIPTS
 @only("sqlalchemy-session-pysqlite")
-async def test_in_a_bound_session(kit, place, caplog, script, errors):  # noqa: F811 - a fixture
+async def test_in_a_bound_session(kit, place, caplog, script, errors):
     async with Running(client(kit, place), kit) as tally:
         with kit.sessions() as db:
             await run(script, lambda *message: tally.publish(db, *message), db.begin_nested)
@@ -52,7 +55,7 @@ async def test_in_a_bound_session(kit, place, caplog, script, errors):  # noqa: 
 
 
 @only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
-async def test_in_a_group_the_next_message_excuses_nothing(kit, place, caplog):  # noqa: F811 - a fixture
+async def test_in_a_group_the_next_message_excuses_nothing(kit, place, caplog):
     tally = client(kit, place)
 
     @tally.consumer("in", group="bank", group_commit=10, concurrency=1)
@@ -67,8 +70,8 @@ async def test_in_a_group_the_next_message_excuses_nothing(kit, place, caplog): 
 
 
 @SCRIPTS
-@pytest.mark.parametrize("world", ["default"], indirect=True)
-def test_in_django(world, caplog, script, errors):  # noqa: F811 - a fixture
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_in_django(django_bank, caplog, script, errors):
     from tallymq.django import atomic, publish
 
     with atomic():

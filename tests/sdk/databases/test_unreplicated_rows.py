@@ -15,8 +15,8 @@ from tallymq.databases.schema import statements
 from tallymq.relay import moving
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import table_of
-from tests.sdk.adapters import delivered
 from tests.support.replicas import MySqlPair, PostgresPair, ask
+from tests.support.sdk.adapters import delivered
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long

@@ -10,7 +10,7 @@ from tallymq._db import sources, urls
 from tallymq._db.sources import by_url
 from tallymq._db.steps import Statement
 from tallymq.relay.database import Database
-from tests.sdk.databases.test_drivers import certificates, run_program  # noqa: F401 - a fixture
+from tests.support.sdk.processes import run_program
 
 
 def answer(url, sql):
@@ -112,7 +112,7 @@ ASK_FOR_TLS = [
 
 @pytest.mark.needs_mariadb
 @pytest.mark.parametrize("scheme", ["mysql", "mysql+pymysql", "mariadb+pymysql", "mysql+aiomysql"])
-def test_a_url_that_asks_for_tls_is_refused_before_a_login_in_plain_text(mariadb, certificates, scheme):  # noqa: F811
+def test_a_url_that_asks_for_tls_is_refused_before_a_login_in_plain_text(mariadb, certificates, scheme):
     """The password is wrong, so a login would fail with another error."""
     for query in ASK_FOR_TLS:
         url = f"{scheme}://root:wrong@127.0.0.1:{mariadb.port}/bank?{query.format(certificates / 'ours')}"
@@ -139,7 +139,7 @@ print(json.dumps({each: outcome(each) for each in sys.argv[1:]}))
 
 @pytest.mark.needs_mariadb
 @pytest.mark.needs_mysqlclient
-def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb, certificates):  # noqa: F811
+def test_mysqlclient_does_not_fall_back_to_plain_text_if_tls_is_required(mariadb, certificates):
     outcomes = dict.fromkeys(ASK_FOR_TLS, "refused") | dict.fromkeys(("ssl-mode=PREFERRED", "useSSL=0"), "connected")
     expected = {
         f"{scheme}://root@127.0.0.1:{mariadb.port}/bank?{query.format(certificates / 'ours')}": outcome

@@ -5,12 +5,14 @@ import contextlib
 import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
-from tests.sdk.adapters import ADD, done, entered
-from tests.sdk.databases.test_adapters import Running
-from tests.sdk.databases.test_slips import books, client, end, kit, only  # noqa: F401 - a fixture
+from tests.support.sdk.adapter_clients import Running, books, client, end
+from tests.support.sdk.adapters import ADD, done, entered
+from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
+
+kit = kit_fixture(ALL_ADAPTERS)
 
 
-async def test_a_block_reports_its_early_commit_and_follows_savepoints(kit, place):  # noqa: F811 - a fixture
+async def test_a_block_reports_its_early_commit_and_follows_savepoints(kit, place):
     async with Running(client(kit, place, guard=False), kit) as tally, kit.open() as db:
         async with entered(tally.transaction(db)) as tx:
             await done(kit.run(db, ADD + "1"))
@@ -27,7 +29,7 @@ async def test_a_block_reports_its_early_commit_and_follows_savepoints(kit, plac
         assert (await books(kit, place), raised.value.definite) == ((11, 1), False)
 
 
-async def test_a_handler_that_commits_runs_singly_and_its_later_failure_is_logged(kit, place, caplog):  # noqa: F811
+async def test_a_handler_that_commits_runs_singly_and_its_later_failure_is_logged(kit, place, caplog):
     tally = client(kit, place, guard=False)
     seen = []
 

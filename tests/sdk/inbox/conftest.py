@@ -1,4 +1,4 @@
-"""A receiving bank with an inbox, whose rows can be lost, and pruning that needs no days to pass."""
+"""A receiving bank with an inbox, whose rows can be lost."""
 
 import secrets
 import sqlite3
@@ -7,21 +7,10 @@ from contextlib import closing, contextmanager
 import pytest
 
 from tallymq import Reject, Retry, Tally
-from tallymq._base import settings
-from tallymq._inbox import horizon
-from tallymq._inbox.sql import pruning
 from tallymq.txn.model.commands import TrimQueue
-from tests.sdk.conftest import ask
 from tests.support.faulty_broker import FaultyBroker
+from tests.support.sdk.banks import ask
 from tests.support.waiting import wait_for
-
-
-@pytest.fixture
-def no_waiting(monkeypatch):
-    monkeypatch.setattr(settings, "INBOX_KEEP_MS_MIN", 1)
-    monkeypatch.setattr(horizon, "YOUNG_MS", -60_000)
-    monkeypatch.setattr(pruning, "HORIZON_CACHED_MS", 0)
-    monkeypatch.setattr(pruning, "GRACE_S", 0)
 
 
 class Receiver:
@@ -105,7 +94,3 @@ def receiver(request, path):
         url = request.getfixturevalue("cluster").url if getattr(request, "param", "") == "node" else broker.url
         with Tally(url) as tally:
             yield Receiver(tally, url, path, broker)
-
-
-on_both = pytest.mark.parametrize("receiver", ["memory", "node"], indirect=True)
-on_a_node = pytest.mark.parametrize("receiver", ["node"], indirect=True)

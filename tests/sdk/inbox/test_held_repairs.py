@@ -1,18 +1,14 @@
 """A repair commits nothing that would take effect twice, until an operator has chosen a way on."""
 
-import sqlite3
-from contextlib import closing, suppress
-
 import pytest
 
 from tallymq import Reject, Step, Tally
 from tallymq.types import utc_time
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk.adapters import ADD
-from tests.sdk.conftest import balance
-from tests.sdk.databases.test_adapters import WAIT_S
-from tests.sdk.transactions.test_transactions import transactions
-from tests.support.waiting import wait_for
+from tests.support.sdk.adapters import ADD
+from tests.support.sdk.banks import balance
+from tests.support.sdk.inbox import paying, restore
+from tests.support.sdk.transactions import transactions
+from tests.support.waiting import WAIT_S, wait_for
 
 
 @pytest.fixture
@@ -32,27 +28,9 @@ def repair(tally, place, path):
     return run
 
 
-def restore(path, more=""):
-    with closing(sqlite3.connect(path, timeout=30)) as db:
-        db.executescript(
-            "DELETE FROM tallymq_inbox; DELETE FROM tallymq_saga; DELETE FROM tallymq_barrier; "
-            f"UPDATE account SET balance = 1000; {more}"
-        )
-
-
 def reasons(place, topic="orders", group="b"):
     place.wait_until_idle(WAIT_S)
     return [each.reason.partition(":")[0] for each in place.dead_letters(topic, group)]
-
-
-def paying(tally, topic):
-    def pay(messages, db):
-        for _ in messages:
-            db.execute(f"{ADD}1")
-            with suppress(Exception):
-                tally.publish(db, topic, "")
-
-    return pay
 
 
 @pytest.mark.parametrize("kind", ["batch", "saga"])
@@ -139,7 +117,7 @@ def test_the_next_consumer_stops_a_second_copy_if_it_has_pruned_or_lost_the_firs
 
 
 @pytest.mark.long
-def test_the_commands_hold_and_skip_on_a_server(cluster, topic, path, bare):  # noqa: F811 - a fixture
+def test_the_commands_hold_and_skip_on_a_server(cluster, topic, path, bare):
     url = f"sqlite:///{path}"
     cluster.create_topic(payouts := topic + "-payouts")
 

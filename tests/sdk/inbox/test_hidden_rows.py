@@ -9,8 +9,8 @@ import pytest
 from tallymq import ConfigurationError, Retry, Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq.sagas import barrier
-from tests.sdk.adapters import ADD, mariadb_bank, postgres_bank
 from tests.support.replicas import ask
+from tests.support.sdk.adapters import ADD, mariadb_bank, postgres_bank
 from tests.support.waiting import wait_for
 
 HORIZON = "INSERT INTO tallymq_pruned VALUES ('g', 't', 0, 9000000000000, 0)"

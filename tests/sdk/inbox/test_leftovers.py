@@ -8,13 +8,10 @@ from tallymq import ConfigurationError, Tally
 from tallymq._db.steps import now_ms
 from tallymq.admin import AccessKey, Grant
 from tallymq.proto.broker_pb2_grpc import BrokerStub
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk.relay.conftest import db, every_dialect  # noqa: F401 - a fixture
 from tests.service.core.simple.calls import commit, message, prepare, rollback
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
-
-# ruff: noqa: F811 - the fixtures
+from tests.support.sdk.relay import every_dialect
 
 pytestmark = pytest.mark.long
 MARKER = 1

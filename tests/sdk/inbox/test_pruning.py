@@ -21,10 +21,9 @@ from tallymq._pruning import upkeep
 from tallymq.databases import schema
 from tallymq.proto.headers import RELAYED_HEADER, content_hash
 from tallymq.proto.messaging_pb2 import Record
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk import adapters
-from tests.sdk.conftest import ask
-from tests.sdk.inbox.conftest import on_a_node, on_both
+from tests.support.sdk import adapters
+from tests.support.sdk.banks import ask
+from tests.support.sdk.inbox import on_a_node, on_both
 from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.usefixtures("no_waiting")
@@ -346,7 +345,7 @@ def test_a_role_with_few_rights_skips_duplicates_and_never_takes_pruned_rows_for
 
 
 @on_a_node
-def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare):  # noqa: F811 - the fixture
+def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare):
     receiver.create().send(1, 2)
     receiver.consume()
 

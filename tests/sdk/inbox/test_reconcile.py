@@ -18,9 +18,8 @@ from tallymq.proto.broker_logic import reconciliation
 from tallymq.proto.headers import RELAYED_HEADER, content_hash
 from tallymq.proto.messaging_pb2 import Record
 from tallymq.txn.consumption import unhandled
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk import adapters
-from tests.sdk.inbox.conftest import on_a_node, on_both
+from tests.support.sdk import adapters
+from tests.support.sdk.inbox import on_a_node, on_both
 from tests.support.waiting import wait_for
 
 
@@ -269,7 +268,7 @@ def test_the_progress_bar_is_drawn_only_on_a_terminal_and_is_erased(receiver, is
 
 
 @on_a_node
-def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare):  # noqa: F811 - the fixture
+def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare):
     ids = receiver.create().send(1, 2, 3)
     receiver.consume()
 

@@ -10,15 +10,15 @@ from tallymq._base.records import HEADERS_MAX, outgoing
 from tallymq._inbox.causes import Cause
 from tallymq.proto.headers import derived_id
 from tallymq.proto.messaging_pb2 import Record
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, entered
-from tests.sdk.conftest import balance
-from tests.sdk.databases.test_adapters import WAIT_S, Running, bank_of
-from tests.support.waiting import until
+from tests.support.sdk import adapters, drivers
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import ADD, bank_of, entered
+from tests.support.sdk.banks import balance
+from tests.support.waiting import WAIT_S, until
 
 
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
-@pytest.mark.parametrize("name", adapters.SQLITE)
+@pytest.mark.parametrize("name", drivers.SQLITE)
 @pytest.mark.sample(2, rest="long")
 async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
     request, tmp_path, place, path, caplog, name, mode, group_commit

@@ -8,7 +8,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq.databases import schema
-from tests.sdk import adapters
+from tests.support.sdk import adapters
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 

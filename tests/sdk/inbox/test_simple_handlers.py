@@ -8,8 +8,8 @@ from tallymq.proto import broker_pb2 as pb
 from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.headers import derived_id
 from tallymq.proto.messaging_pb2 import Record
-from tests.sdk.inbox.conftest import on_a_node
 from tests.service.core.simple.calls import ack, commit, message, prepare, send
+from tests.support.sdk.inbox import on_a_node
 
 pytestmark = [pytest.mark.long, on_a_node]
 

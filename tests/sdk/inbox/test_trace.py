@@ -15,8 +15,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic import trace
 from tallymq.proto.messaging_pb2 import Record
 from tallymq.txn.queries import stored
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk.inbox.conftest import on_a_node
+from tests.support.sdk.inbox import on_a_node
 from tests.support.waiting import wait_for
 
 
@@ -283,7 +282,7 @@ def test_the_databases_add_their_rows(receiver, shop, server, request):
 
 @on_a_node
 @pytest.mark.long
-def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop, bare):  # noqa: F811
+def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop, bare):
     def run(*words):
         return bare("--server", receiver.url.removeprefix("tally://"), *words)
 
@@ -310,7 +309,7 @@ def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop,
 
 @on_a_node
 @pytest.mark.long
-def test_the_lookups_lead_to_the_trace_and_find_keeps_to_its_queue(receiver, bare):  # noqa: F811
+def test_the_lookups_lead_to_the_trace_and_find_keeps_to_its_queue(receiver, bare):
     def run(*words):
         return bare("--server", receiver.url.removeprefix("tally://"), *words)
 

@@ -8,10 +8,10 @@ import sys
 
 import pytest
 
-from tests.conftest import PYTHON314, ROOT
-from tests.sdk import adapters
 from tests.sdk.matrix.program import BINARY
 from tests.sdk.matrix.setups import SETUPS
+from tests.support.paths import PYTHON314, ROOT
+from tests.support.sdk import adapters
 
 pytestmark = pytest.mark.long
 

@@ -20,27 +20,15 @@ from tallymq import (
 )
 from tallymq.memory import Broker, SimulatedCrash
 from tallymq.memory.checks import BUDGET
-from tests.sdk.conftest import Bank, ask, balance
+from tests.support.sdk.banks import Bank, ask, balance
 
 WAIT_S = 60.0
-
-
-@pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
 
 
 @pytest.fixture
 def tally(place: Broker, lilei: Path) -> Iterator[Tally]:
     with Tally(place.url, group="bank-a", checker=f"sqlite:///{lilei}") as made:
         yield made
-
-
-@pytest.fixture
-def connection(lilei: Path) -> Iterator[sqlite3.Connection]:
-    made = sqlite3.connect(lilei, timeout=30)
-    yield made
-    made.close()
 
 
 def transfer(tally: Tally, connection: sqlite3.Connection, body: str = "100") -> None:

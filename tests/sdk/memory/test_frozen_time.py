@@ -9,7 +9,7 @@ from freezegun import freeze_time
 
 from tallymq import AsyncTally, Tally, Unavailable
 from tallymq.memory import Broker
-from tests.sdk.conftest import balance
+from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = pytest.mark.long

@@ -25,16 +25,10 @@ from tallymq import (
 from tallymq._consume.credit import Credit
 from tallymq.memory import Broker, MemoryFull, broker, broker_of
 from tallymq.memory.channel import MemoryChannels
-from tests.sdk.adapters import done, entered
-from tests.sdk.conftest import Bank
+from tests.support.sdk.adapters import done, entered
 from tests.support.waiting import until
 
 WAIT_S = 60.0
-
-
-@pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
 
 
 def bodies(place: Broker, topic: str = "transfers") -> list[str]:

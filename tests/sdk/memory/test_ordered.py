@@ -10,8 +10,8 @@ from tallymq import Message, Reject, Retry, Tally
 from tallymq._consume.handlers import Ordered
 from tallymq.exceptions import Refused
 from tallymq.memory import Broker
-from tests.sdk.brokers import Memory, Place, RealNode
 from tests.support.nodes import Cluster
+from tests.support.sdk.brokers import Memory, Place, RealNode
 from tests.support.waiting import wait_for
 
 

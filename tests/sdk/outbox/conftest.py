@@ -2,9 +2,12 @@
 
 import asyncio
 import threading
+from collections.abc import Callable, Iterator
 
 import pytest
 
+from tallymq._outbox import relay
+from tallymq._outbox.halves import HalfShipper
 from tallymq._outbox.shipping import Support
 from tallymq._produce.engine import Engine
 
@@ -37,3 +40,27 @@ def freeze(monkeypatch):
 
     yield at
     thawed.set()
+
+
+@pytest.fixture
+def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.Event]]:
+    """Make each relay die at a given step, as if killed. The event is set when one has."""
+
+    def at(step: str) -> threading.Event:
+        reached = threading.Event()
+
+        async def gone(*_: object) -> None:
+            reached.set()
+            raise asyncio.CancelledError
+
+        monkeypatch.setattr(HalfShipper, step, gone)
+        return reached
+
+    yield at
+    monkeypatch.undo()
+
+
+@pytest.fixture
+def quick_retries(monkeypatch):
+    """Make the shipper try again almost at once."""
+    monkeypatch.setattr(relay, "PAUSE_S", 0.05)

@@ -11,11 +11,10 @@ from tallymq import Decision, DeliveryPath, HalfMessage, Message, Tally
 from tallymq._base.records import HEADERS_MAX, outgoing, relayed
 from tallymq._outbox import halves
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_halves import dies  # noqa: F401 - a fixture
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, client, put, spend
-from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, client, put, spend
+from tests.support.sdk.transactions import received, transactions, wait_decided
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_for
 
@@ -40,10 +39,7 @@ def checking(cluster: Cluster, path: Path) -> Tally:
 
 @pytest.mark.usefixtures("by_halves")
 def test_a_shipment_is_not_rolled_back_by_the_users_check(
-    cluster: Cluster,
-    topic: str,
-    bank: Bank,
-    dies: Callable[[str], Any],  # noqa: F811 - a fixture
+    cluster: Cluster, topic: str, bank: Bank, dies: Callable[[str], Any]
 ) -> None:
     path = bank("lilei")
     put(path, "bank", (topic, 1, "a"), (topic, 2, "a"))

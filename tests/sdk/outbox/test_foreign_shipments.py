@@ -7,9 +7,9 @@ import pytest
 
 from tallymq import Tally
 from tallymq._outbox import halves
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, Seen, client, put
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.outbox import FOR_EVER_S, Seen, client, put
 from tests.support.waiting import wait_for
 
 LEFT = "SELECT row_id, refusal FROM tallymq_outbox"

@@ -8,10 +8,10 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.checker import Checker
 from tallymq._outbox import leases, reading
 from tallymq._outbox import rows as outbox
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
-from tests.sdk.transactions.test_fence import Database, checker, database  # noqa: F401 - fixtures
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.checks import Database
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
 from tests.support.waiting import wait_for
 
 
@@ -32,7 +32,7 @@ def test_a_key_that_waits_in_the_outbox_of_another_group_is_not_overtaken(
         assert seen.wait(3) == [["free", 1], ["held", 1], ["held", 2]]
 
 
-async def test_each_group_ships_only_the_oldest_rows_of_a_key(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
+async def test_each_group_ships_only_the_oldest_rows_of_a_key(database: Database, checker: Checker) -> None:
     connection = database.connect()
     own_adapter = adapter_of(connection)
 
@@ -64,10 +64,7 @@ async def test_each_group_ships_only_the_oldest_rows_of_a_key(database: Database
 @pytest.mark.parametrize("page", [2, 4])
 @pytest.mark.sample(10)
 async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
-    database: Database,  # noqa: F811 - fixtures
-    checker: Checker,  # noqa: F811 - fixtures
-    monkeypatch: pytest.MonkeyPatch,
-    page: int,
+    database: Database, checker: Checker, monkeypatch: pytest.MonkeyPatch, page: int
 ) -> None:
     """This holds whether the whole page is blocked or one of its rows is free."""
     monkeypatch.setattr(reading, "ROWS_MAX", page)
@@ -82,7 +79,7 @@ async def test_a_page_behind_another_group_does_not_hide_what_comes_after_it(
     assert [row.outgoing.key for row in lease.rows] == [b"y", b"z"]
 
 
-async def test_what_is_held_back_by_its_topic_does_not_hide_the_others(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
+async def test_what_is_held_back_by_its_topic_does_not_hide_the_others(database: Database, checker: Checker) -> None:
     connection = database.connect()
     own_adapter = adapter_of(connection)
     drive(

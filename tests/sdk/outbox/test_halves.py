@@ -5,7 +5,7 @@ import contextlib
 import itertools
 import sqlite3
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,37 +13,18 @@ import pytest
 from tallymq import AsyncTally, DeliveryPath
 from tallymq._base.records import Outgoing, outgoing
 from tallymq._outbox import leases
-from tallymq._outbox.halves import HalfShipper
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq.exceptions import refusal_error
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
-from tests.sdk.transactions.test_transactions import transactions
 from tests.support.faulty_broker import FaultyBroker, Frame
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
+from tests.support.sdk.transactions import transactions
 from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.usefixtures("by_halves")
-
-
-@pytest.fixture
-def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.Event]]:
-    """Make each relay die at a given step, as if killed. The event is set when one has."""
-
-    def at(step: str) -> threading.Event:
-        reached = threading.Event()
-
-        async def gone(*_: object) -> None:
-            reached.set()
-            raise asyncio.CancelledError
-
-        monkeypatch.setattr(HalfShipper, step, gone)
-        return reached
-
-    yield at
-    monkeypatch.undo()
 
 
 @pytest.mark.long

@@ -10,7 +10,7 @@ from tallymq._base.records import numbered, outgoing
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import RELAYED_HEADER, header_of
-from tests.sdk.conftest import ask, balance
+from tests.support.sdk.banks import ask, balance
 
 WAIT_S = 60.0
 BODY = 100

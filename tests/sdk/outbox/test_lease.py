@@ -12,11 +12,12 @@ from tallymq._db.adapter import adapter_of, drive
 from tallymq._outbox import leases, relay
 from tallymq._outbox import rows as outbox
 from tallymq._produce.engine import Engine
-from tests.sdk import adapters
-from tests.sdk.conftest import ask
-from tests.sdk.outbox.test_mode import WAIT_S, client, quick_retries  # noqa: F401 - a fixture
-from tests.sdk.outbox.test_outbox import ROWS, put
-from tests.support.waiting import wait_for
+from tests.support.sdk import adapters
+from tests.support.sdk.banks import ask
+from tests.support.sdk.outbox import ROWS, outbox_client, put
+from tests.support.waiting import WAIT_S, wait_for
+
+pytestmark = pytest.mark.usefixtures("quick_retries")
 
 
 @pytest.mark.parametrize(
@@ -50,7 +51,7 @@ def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_fo
     monkeypatch.setattr(leases, "LEASE_MS", 400)
     monkeypatch.setattr(relay, "LINGER_S", 0.01)
     monkeypatch.setattr(Engine, "ship", slow)
-    with client(place, path) as first, client(place, path) as second:
+    with outbox_client(place, path) as first, outbox_client(place, path) as second:
         first.start()
         second.start()
         put(path, "bank", ("transfers", 1, "k"))
@@ -83,7 +84,7 @@ def test_a_shipper_that_cannot_use_the_database_warns_but_not_in_each_round(plac
     def levels():
         return [each.levelname for each in caplog.records if "cannot be shipped from the database" in each.message]
 
-    with client(place, path, **options) as tally:
+    with outbox_client(place, path, **options) as tally:
         tally.start()
         ask(path, "DROP TABLE tallymq_relay")
         wait_for("three failed rounds", lambda: len(levels()) >= 3, WAIT_S)

@@ -12,30 +12,18 @@ from tallymq import ConfigurationError, DeliveryPath, Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._outbox import halves, leases, relay
 from tallymq._outbox import rows as outbox
-from tests.sdk import adapters
-from tests.sdk.conftest import ask
-from tests.sdk.databases.test_adapters import WAIT_S, Running, kit  # noqa: F401 - a fixture
-from tests.sdk.databases.test_django import World, project  # noqa: F401 - a fixture
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, numbers_of, put, spend
-from tests.support.waiting import wait_for
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.banks import ask
+from tests.support.sdk.django import DjangoBank
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, numbers_of, outbox_client, put, shipped_bodies, spend
+from tests.support.waiting import WAIT_S, wait_for
 
-
-def client(broker, path, **options):
-    return Tally(broker.url, group="bank", checker=f"sqlite:///{path}", **{"mode": "outbox", **options})
-
-
-def bodies(place):
-    place.wait_until_idle(WAIT_S)
-    return [message.json() for message in place.messages("transfers")]
-
-
-@pytest.fixture(autouse=True)
-def quick_retries(monkeypatch):
-    monkeypatch.setattr(relay, "PAUSE_S", 0.05)
+pytestmark = [pytest.mark.usefixtures("quick_retries"), pytest.mark.usefixtures("django_project")]
 
 
 @pytest.mark.sample(8)
-async def test_a_transaction_commits_without_the_broker_and_its_message_follows(kit, place):  # noqa: F811 - a fixture
+async def test_a_transaction_commits_without_the_broker_and_its_message_follows(kit, place):
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where, mode="outbox"), kit) as tally:
         with place.unreachable():
             await kit.transfer(tally)
@@ -49,7 +37,10 @@ async def test_a_transaction_commits_without_the_broker_and_its_message_follows(
 
 def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(place, path):
     statements = []
-    with client(place, path, inbox=f"sqlite:///{path}") as tally, contextlib.closing(sqlite3.connect(path)) as db:
+    with (
+        outbox_client(place, path, inbox=f"sqlite:///{path}") as tally,
+        contextlib.closing(sqlite3.connect(path)) as db,
+    ):
         tally.consumer("orders", group="shop", group_commit=8)(
             lambda m, db: tally.publish(db, "transfers", m.json(), key="k")
         )
@@ -60,7 +51,7 @@ def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(pl
                     tx.publish("orders", number, key="k")
                     adapters.raise_if(KeyError() if number == 1 else None)
         tally.start()
-        assert sorted(bodies(place)) == [0, 2]
+        assert sorted(shipped_bodies(place)) == [0, 2]
     assert tx.delivery_path is DeliveryPath.OUTBOX
     assert sum(each.startswith("INSERT INTO tallymq_outbox") for each in statements) == 1
 
@@ -68,18 +59,18 @@ def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(pl
 @pytest.mark.parametrize("size", [10, 400_000])
 def test_a_transaction_too_large_for_one_statement_keeps_its_order(place, path, size):
     count = 300 if size == 10 else 4
-    with client(place, path) as tally, contextlib.closing(sqlite3.connect(path)) as db:
+    with outbox_client(place, path) as tally, contextlib.closing(sqlite3.connect(path)) as db:
         with tally.transaction(db) as tx:
             for number in range(count):
                 tx.publish("transfers", [number, "x" * size], key="k")
-        assert [number for number, _ in bodies(place)] == list(range(count))
+        assert [number for number, _ in shipped_bodies(place)] == list(range(count))
 
 
-def test_both_kinds_of_django_block_use_the_outbox(project, place):  # noqa: F811 - a fixture
+def test_both_kinds_of_django_block_use_the_outbox(django_project, place):
     from tallymq.django import atomic, publish
 
     with override_settings(TALLYMQ={"URL": place.url, "GROUP": "bank-a", "MODE": "outbox"}):
-        world = World("default", place)
+        world = DjangoBank("default", place)
         world.prepare()
         with place.unreachable():
             for number, block in enumerate([atomic(), transaction.atomic()]):
@@ -88,7 +79,7 @@ def test_both_kinds_of_django_block_use_the_outbox(project, place):  # noqa: F81
                     with contextlib.suppress(KeyError), transaction.atomic():
                         publish("transfers", "withdrawn", key="k")
                         raise KeyError
-        assert bodies(place) == [0, 1]
+        assert shipped_bodies(place) == [0, 1]
 
 
 @pytest.mark.long
@@ -99,13 +90,13 @@ def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, path, monke
     monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S * 10)
     monkeypatch.setattr(relay, "LINGER_S", 0.02)
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(client(cluster, path)) for _ in range(2)]
+        clients = [stack.enter_context(outbox_client(cluster, path)) for _ in range(2)]
         seen = stack.enter_context(Seen(cluster, topic))
         for number in range(40):
             spend(clients[number % 2], path, topic, ["k", number], "k")
             seen.wait(number + 1 if number % 5 == 4 else 0)
         monkeypatch.setattr(relay, "PAUSE_S", 0.05)
-        clients.append(stack.enter_context(client(cluster, path, mode="half", fallback="outbox")))
+        clients.append(stack.enter_context(outbox_client(cluster, path, mode="half", fallback="outbox")))
         for number in range(40, 70):
             spend(clients[number % 3], path, topic, ["k", number], "k")
         assert numbers_of(seen.wait(70)) == {"k": list(range(70))}
@@ -121,9 +112,9 @@ def test_a_row_that_commits_after_newer_ones_is_not_skipped(postgres, place):
         drive(adapter_of(slow), slow, outbox.defer("bank", [outgoing("transfers", "1")]))
         with bank.connect() as fast, tally.transaction(fast) as tx:
             tx.publish("transfers", 2)
-        assert bodies(place) == [2]
+        assert shipped_bodies(place) == [2]
         slow.commit()
-        wait_for("the older row", lambda: sorted(bodies(place)) == [1, 2])
+        wait_for("the older row", lambda: sorted(shipped_bodies(place)) == [1, 2])
 
 
 def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
@@ -139,19 +130,19 @@ def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
 
 def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(place, path, caplog, monkeypatch):
     monkeypatch.setattr(relay, "STORE_S", 0.1)
-    with place.unreachable(), client(place, path) as tally:
+    with place.unreachable(), outbox_client(place, path) as tally:
         spend(tally, path, "transfers", 1, "k")
     assert "Messages of producer group bank wait in tallymq_outbox" in caplog.text
     caplog.clear()
     monkeypatch.setattr(relay, "STORE_S", WAIT_S)
-    with client(place, path) as tally:
+    with outbox_client(place, path) as tally:
         spend(tally, path, "transfers", 2, "k")
-    assert (bodies(place), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
+    assert (shipped_bodies(place), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
 
 
 def test_a_commit_while_close_ships_is_reported(place, path, caplog, freeze):
     frozen, thawed = freeze("before")
-    with client(place, path) as tally, ThreadPoolExecutor(1) as thread:
+    with outbox_client(place, path) as tally, ThreadPoolExecutor(1) as thread:
         spend(tally, path, "transfers", 1, "k")
         assert frozen.wait(WAIT_S)
         shipper = tally._host.runtime()._relay
@@ -172,14 +163,14 @@ def test_a_commit_that_close_overtakes_is_reported(place, path, caplog):
             return cursor
 
     db = sqlite3.connect(path, factory=ClosesTheClient, isolation_level=None)
-    with contextlib.closing(db), client(place, path) as tally, tally.transaction(db) as tx:
+    with contextlib.closing(db), outbox_client(place, path) as tally, tally.transaction(db) as tx:
         tx.publish("transfers", 1)
     assert caplog.text.count("wait in tallymq_outbox") == 1
 
 
 def test_a_missing_table_fails_the_first_transaction_before_it_commits(place, path):
     ask(path, "DROP TABLE tallymq_relay")
-    with client(place, path) as tally, pytest.raises(ConfigurationError, match="tallymq migrate"):
+    with outbox_client(place, path) as tally, pytest.raises(ConfigurationError, match="tallymq migrate"):
         spend(tally, path, "transfers", 1)
     assert ask(path, ROWS) == [(0,)]
 
@@ -206,7 +197,10 @@ def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(place,
             tx.publish("transfers", 1)
         return caplog.text.count("cannot be shipped from the database")
 
-    with client(place, path, shutdown_timeout_s=0.1) as tally, contextlib.closing(sqlite3.connect(path, 30)) as db:
+    with (
+        outbox_client(place, path, shutdown_timeout_s=0.1) as tally,
+        contextlib.closing(sqlite3.connect(path, 30)) as db,
+    ):
         tally.start()
         db.execute("DROP TABLE tallymq_relay")
         wait_for("a second failure", lambda: attempts_after_a_commit() >= 2)

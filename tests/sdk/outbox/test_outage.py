@@ -6,7 +6,6 @@ import sqlite3
 import threading
 from collections.abc import Generator, Iterator
 from contextlib import closing, nullcontext
-from pathlib import Path
 
 import aiosqlite
 import pytest
@@ -19,13 +18,12 @@ from tallymq._outbox import relay as _relay
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
 from tallymq._outbox.relay import Relay
-from tallymq._runtime.runtime import Runtime
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_outbox import put
-from tests.sdk.transport.test_routes import Knowing, serving
 from tests.support.ports import free_port
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.fake_nodes import Knowing, serving
+from tests.support.sdk.outbox import give_the_relay_lock_to_another, put, runtime_of, timed_spend
 from tests.support.waiting import until, wait_for
 
 WAIT_S = 60.0
@@ -81,24 +79,6 @@ def looks(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     return done
 
 
-def give_the_relay_lock_to_another(path: Path) -> None:
-    """Give the relay lease to another client for good, so that this one cannot detect recovery by shipping."""
-    with closing(sqlite3.connect(path)) as connection, connection:
-        connection.execute("INSERT INTO tallymq_relay VALUES ('bank', 'another', 1, 0)")
-        connection.execute("CREATE TRIGGER kept BEFORE UPDATE ON tallymq_relay BEGIN SELECT RAISE(IGNORE); END")
-
-
-async def spend(tally: AsyncTally, path: Path, topic: str = "t") -> DeliveryPath | None:
-    async with aiosqlite.connect(path) as connection, tally.transaction(connection) as tx:
-        tx.publish(topic, b"")
-    return tx.way
-
-
-def runtime_of(tally: AsyncTally) -> Runtime:
-    assert tally._runtime is not None
-    return tally._runtime
-
-
 @pytest.mark.long
 async def test_a_node_without_a_quorum_counts_as_an_outage(bank: Bank, leader_port: int, looks: list[None]) -> None:
     path = bank("lilei")
@@ -112,12 +92,12 @@ async def test_a_node_without_a_quorum_counts_as_an_outage(bank: Bank, leader_po
         engine = runtime_of(tally).engine
         await engine.routes.refresh()
         survivor.leaders = NOT_LED
-        assert await spend(tally, path) is DeliveryPath.OUTBOX
+        assert await timed_spend(tally, path) is DeliveryPath.OUTBOX
         tried = engine.frames_sent
         assert tried > 0
         seen = len(looks)
         await until(lambda: len(looks) > seen + 1, "two looks")
-        assert await spend(tally, path) is DeliveryPath.OUTBOX
+        assert await timed_spend(tally, path) is DeliveryPath.OUTBOX
         assert engine.frames_sent == tried
         survivor.leaders = LED
         found = runtime_of(tally)._outbox

@@ -3,10 +3,8 @@
 import contextlib
 import logging
 import sqlite3
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,79 +12,19 @@ from tallymq import ConfigurationError, DeliveryPath, Message, Tally, Unavailabl
 from tallymq._db import steps
 from tallymq._db.adapter import drive
 from tallymq._db.checker import KEPT_S_MAX, Checker
-from tallymq._db.drivers.sqlite import SqliteAdapter
 from tallymq._db.sources import source_of
 from tallymq._outbox import halves, leases
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.leases import Round
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
-from tests.sdk.transactions.test_transactions import transactions
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask, balance
+from tests.support.sdk.checks import Database, begin
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of, put, spend
+from tests.support.sdk.transactions import transactions
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_for
-
-ROWS = "SELECT COUNT(*) FROM tallymq_outbox"
-FOR_EVER_S = 120.0
-
-
-def client(cluster: Cluster | TcpProxy, path: Path, group: str = "bank", **options: Any) -> Tally:
-    told = {"checker": f"sqlite:///{path}", "fallback": "outbox", "timeout_s": FOR_EVER_S, **options}
-    return Tally(cluster.url, group=group, **told)
-
-
-def spend(tally: Tally, path: Path, topic: str, body: object, key: str = "") -> DeliveryPath | None:
-    """Run one business transaction and return its message's delivery path."""
-    connection = sqlite3.connect(path, timeout=FOR_EVER_S, isolation_level=None)
-    with contextlib.closing(connection):
-        with tally.transaction(connection) as tx:
-            connection.execute("UPDATE account SET balance = balance - 1")
-            tx.publish(topic, body, key=key)
-        return tx.way
-
-
-def put(path: Path, group: str, *messages: tuple[str, object, str]) -> None:
-    """Insert outbox rows, as left by a program that has exited."""
-    from tallymq._base.records import outgoing
-
-    sent = [outgoing(topic, body, key=key) for topic, body, key in messages]
-    with contextlib.closing(sqlite3.connect(path, timeout=FOR_EVER_S, isolation_level=None)) as connection:
-        drive(SqliteAdapter(), connection, outbox.defer(group, sent))
-
-
-class Seen:
-    """Consumes a topic and records what arrives."""
-
-    def __init__(self, cluster: Cluster, topic: str) -> None:
-        self.bodies: list[Any] = []
-        self._lock = threading.Lock()
-        self._tally = Tally(cluster.url, timeout_s=FOR_EVER_S)
-        self._tally.consumer(topic, group=f"g-{topic}", ordered="key", concurrency=16)(self._note)
-
-    def _note(self, message: Message) -> None:
-        with self._lock:
-            self.bodies.append(message.json())
-
-    def __enter__(self) -> "Seen":
-        self._tally.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._tally.close()
-
-    def wait(self, count: int) -> list[Any]:
-        wait_for(f"{count} messages", lambda: len(self.bodies) >= count, FOR_EVER_S)
-        return self.bodies
-
-
-def numbers_of(bodies: list[Any]) -> dict[str, list[int]]:
-    """Return each key's numbers in order of arrival."""
-    found: dict[str, list[int]] = {}
-    for key, number in bodies:
-        found.setdefault(key, []).append(number)
-    return found
 
 
 @pytest.mark.long
@@ -239,7 +177,7 @@ def test_a_relay_waiting_for_the_lock_inserts_nothing() -> None:
     assert "INSERT" not in said
 
 
-async def test_the_relay_lock_is_exclusive_on_every_database(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
+async def test_the_relay_lock_is_exclusive_on_every_database(database: Database, checker: Checker) -> None:
     stack, connection = begin(database)
     from tallymq._base.records import outgoing
 
@@ -270,10 +208,7 @@ async def test_the_relay_lock_is_exclusive_on_every_database(database: Database,
     assert not await checker.run(lambda _dialect: outbox.is_waiting([outbox.key_hash(messages[1])]))
 
 
-async def test_shipping_waits_for_no_open_transaction(
-    database: Database,  # noqa: F811 - fixtures
-    checker: Checker,  # noqa: F811 - fixtures
-) -> None:
+async def test_shipping_waits_for_no_open_transaction(database: Database, checker: Checker) -> None:
     from tallymq._base.records import outgoing
 
     messages, name = [outgoing("t", b"")] * 20, "f" * 32
@@ -299,7 +234,7 @@ async def test_shipping_waits_for_no_open_transaction(
     assert left is None or (len(left.shipped), len(left.rows)) == (0, len(messages))
 
 
-async def test_a_connection_that_is_kept_sees_what_others_committed(database: Database) -> None:  # noqa: F811 - fixtures
+async def test_a_connection_that_is_kept_sees_what_others_committed(database: Database) -> None:
     from tallymq._base.records import outgoing
 
     message = outgoing("t", b"", key="k")

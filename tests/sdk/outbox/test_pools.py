@@ -28,9 +28,9 @@ from tallymq._db.adapter import Adapter, adapter_of
 from tallymq._db.checker import Checker
 from tallymq._db.sources import Source, source_of
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.conftest import Bank
 from tests.support.ports import free_port
+from tests.support.sdk import adapters
+from tests.support.sdk.banks import Bank
 from tests.support.servers import Postgres
 
 CONNECTIONS = 2

@@ -15,7 +15,7 @@ from tallymq._outbox import halves, leases, reading
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.leases import Round
 from tallymq.databases.schema import statements
-from tests.sdk.conftest import Bank
+from tests.support.sdk.banks import Bank
 from tests.support.servers import MariaDb
 
 FEW, MANY = 2_000, 10_000

@@ -13,11 +13,12 @@ from tallymq._outbox.pacing import PAUSE_S_MAX, Pacing
 from tallymq._outbox.shipping import Tenure
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import refusal_error
-from tests.sdk.conftest import ask
-from tests.sdk.outbox.test_mode import WAIT_S, bodies, client, quick_retries  # noqa: F401 - a fixture
-from tests.sdk.outbox.test_outbox import ROWS, Seen, numbers_of, put, spend
-from tests.sdk.relay.conftest import db, every_dialect  # noqa: F401 - a fixture
-from tests.support.waiting import wait_for
+from tests.support.sdk.banks import ask
+from tests.support.sdk.outbox import ROWS, Seen, numbers_of, outbox_client, put, shipped_bodies, spend
+from tests.support.sdk.relay import every_dialect
+from tests.support.waiting import WAIT_S, wait_for
+
+pytestmark = pytest.mark.usefixtures("quick_retries")
 
 LOCKS = f"SELECT COUNT(*) FROM tallymq_relay WHERE token = {leases.LOCKED}"
 EXPIRE = "UPDATE tallymq_relay SET until_ms = 0 WHERE producer_group = 'bank'"
@@ -35,20 +36,20 @@ def copy(path, target):
 
 
 def drain(broker, path):
-    with client(broker, path) as tally:
+    with outbox_client(broker, path) as tally:
         tally.start()
         wait_for("the rows to be shipped", lambda: ask(path, ROWS) == [(0,)], WAIT_S)
 
 
 def test_a_shipment_needs_no_transaction_and_a_closed_relay_leaves_no_lock(place, path):
-    with client(place, path) as tally:
+    with outbox_client(place, path) as tally:
         spend(tally, path, "transfers", 1, "k")
-    assert (bodies(place), place.transactions(), ask(path, LOCKS)) == ([1], [], [(0,)])
+    assert (shipped_bodies(place), place.transactions(), ask(path, LOCKS)) == ([1], [], [(0,)])
 
 
 @every_dialect
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(place, db, freeze, when):  # noqa: F811 - a fixture
+def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(place, db, freeze, when):
     def send(*numbers):
         db.run(rows.defer("bank", [outgoing("transfers", each, key="k") for each in numbers]))
 
@@ -69,7 +70,7 @@ def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(plac
         send(4)
         thawed.set()
         wait_for("the first relay", lambda: not db.count("tallymq_outbox"), WAIT_S)
-    assert (bodies(place), db.ask(LOCKS)) == ([1, 2, 3, 4], [(0,)])
+    assert (shipped_bodies(place), db.ask(LOCKS)) == ([1, 2, 3, 4], [(0,)])
 
 
 @pytest.fixture
@@ -78,7 +79,7 @@ def crashed(path, tmp_path, freeze):
 
     def crash(broker):
         frozen, thawed = freeze("after")
-        with client(broker, path) as tally:
+        with outbox_client(broker, path) as tally:
             tally.start()
             assert frozen.wait(WAIT_S)
             left = copy(path, tmp_path / "crashed.db")
@@ -94,7 +95,7 @@ def test_a_shard_remembers_a_shipment_for_longer_than_any_window(place, path, cr
     left = crashed(place)
     place.advance(2 * 86_400)
     drain(place, left)
-    assert bodies(place) == [1]
+    assert shipped_bodies(place) == [1]
 
 
 def test_a_new_row_with_the_id_of_a_shipped_one_is_sent(place, path, crashed):
@@ -102,7 +103,7 @@ def test_a_new_row_with_the_id_of_a_shipped_one_is_sent(place, path, crashed):
     left = crashed(place)
     do(left, f"UPDATE tallymq_outbox SET record = x'{outgoing('transfers', 2, key='k').record.hex()}'")
     drain(place, left)
-    assert bodies(place) == [1, 2]
+    assert shipped_bodies(place) == [1, 2]
 
 
 def test_rows_wait_while_a_successor_lacks_the_grant_for_their_topic(place, path, crashed, monkeypatch, caplog):
@@ -113,18 +114,18 @@ def test_rows_wait_while_a_successor_lacks_the_grant_for_their_topic(place, path
     left = crashed(place)
     with monkeypatch.context() as patch:
         patch.setattr(Tenure, "fence", deny)
-        with client(place, left) as tally:
+        with outbox_client(place, left) as tally:
             tally.start()
             wait_for("the warning", lambda: "topic transfers wait in the outbox" in caplog.text, WAIT_S)
     drain(place, left)
-    assert bodies(place) == [1]
+    assert shipped_bodies(place) == [1]
 
 
 def test_rejected_rows_and_blocked_ones_do_not_keep_the_lease_locked(place, path, crashed):
     put(path, "others", ("blocked", 0, "k"))
     put(path, "bank", ("transfers", 1, "k"), ("blocked", 2, "k"), ("denied", 3, "k"))
     do(path, "UPDATE tallymq_outbox SET refusal = 'PERMISSION_DENIED' WHERE topic = 'denied'")
-    with client(place, left := crashed(place)) as tally:
+    with outbox_client(place, left := crashed(place)) as tally:
         tally.start()
         wait_for("the lease", lambda: (ask(left, ROWS), ask(left, LOCKS)) == ([(3,)], [(0,)]), WAIT_S)
 
@@ -133,7 +134,7 @@ def test_an_idle_relay_unlocks_the_lease_of_a_dead_one(place, path, crashed):
     put(path, "bank", ("transfers", 1, "k"))
     do(left := crashed(place), "DELETE FROM tallymq_outbox")
     assert ask(left, LOCKS) == [(1,)]
-    with client(place, left) as tally:
+    with outbox_client(place, left) as tally:
         tally.start()
         wait_for("the lease", lambda: ask(left, LOCKS) == [(0,)], WAIT_S)
 
@@ -153,7 +154,7 @@ def test_a_database_that_was_restored_to_an_earlier_token_ships_its_rows(place, 
         put(path, "bank", ("transfers", number, "k"))
         drain(place, path)
         do(path, f"UPDATE tallymq_relay SET token = {50 - 25 * number}")
-    assert bodies(place) == [0, 1, 2]
+    assert shipped_bodies(place) == [0, 1, 2]
 
 
 @pytest.mark.parametrize("is_locked", [True, False])
@@ -164,7 +165,7 @@ def test_a_copy_of_the_database_does_not_make_a_shard_forget_the_original(place,
     put(staging, "bank", ("transfers", 2, "k"))
     drain(place, staging)
     drain(place, left)
-    assert bodies(place) == [1, 2]
+    assert shipped_bodies(place) == [1, 2]
 
 
 def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(place, path, crashed):
@@ -172,12 +173,12 @@ def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(plac
     put(left := crashed(place), "bank", ("transfers", 2, "k"))
     with Tally(place.url) as operator:
         operator.admin.update_topic("transfers", paused=True)
-    with client(place, left) as tally:
+    with outbox_client(place, left) as tally:
         tally.start()
         wait_for("the lease", lambda: (ask(left, ROWS), ask(left, LOCKS)) == ([(1,)], [(0,)]), WAIT_S)
 
 
-def test_polls_commit_nothing_while_all_rows_are_blocked(db):  # noqa: F811 - a fixture
+def test_polls_commit_nothing_while_all_rows_are_blocked(db):
     db.run(rows.defer("bank", [outgoing("t", b"")]))
     tenure = Tenure(None, db.run(leases.claim("sqlite", "bank", "a", publishes=True)), frozenset())
     tokens = [db.run(tenure.advance("sqlite", ["t"], (), False)) and tenure.round.token for _ in range(4)]
@@ -196,7 +197,7 @@ def test_a_shipment_with_an_unknown_outcome_is_stored_once(place, path, monkeypa
     monkeypatch.setattr(Engine, "ship", unanswered)
     put(path, "bank", *(("transfers", [number, "x" * 200_000], "k") for number in range(3)))
     drain(place, path)
-    assert [number for number, _ in bodies(place)] == [0, 1, 2]
+    assert [number for number, _ in shipped_bodies(place)] == [0, 1, 2]
 
 
 def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(place, path, monkeypatch):
@@ -206,21 +207,21 @@ def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(place, p
     monkeypatch.setattr(Engine, "ship", not_understood)
     put(path, "bank", ("transfers", 1, "k"))
     drain(place, path)
-    assert (bodies(place), len(place.transactions())) == ([1], 1)
+    assert (shipped_bodies(place), len(place.transactions())) == ([1], 1)
 
 
 def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):
     monkeypatch.setattr(relay, "LINGER_S", 0.0)
     cluster.create_topic(ordered := f"{topic}-key", order="key")
     put(path, "bank", *((ordered, ["k", number], "" if number == 5 else "k") for number in range(9)))
-    with client(cluster, path) as tally, Seen(cluster, ordered) as seen:
+    with outbox_client(cluster, path) as tally, Seen(cluster, ordered) as seen:
         tally.start()
         assert numbers_of(seen.wait(8)) == {"k": [0, 1, 2, 3, 4, 6, 7, 8]}
         wait_for("one row", lambda: ask(path, "SELECT row_id, refusal FROM tallymq_outbox") == [(6, "KEY_MISSING")])
 
 
 @every_dialect
-def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):  # noqa: F811 - a fixture
+def test_a_round_that_is_repeated_or_superseded_changes_nothing(db):
     db.run(rows.defer("bank", [outgoing("t", b"")] * 3))
     first = db.run(leases.claim(db.dialect, "bank", "a", publishes=True))
     second = db.run(leases.advance(db.dialect, first, leases.Published([first.rows[0].number])))

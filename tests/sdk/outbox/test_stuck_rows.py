@@ -20,10 +20,10 @@ from tallymq._produce.batcher import CrossShardRole, HalfHandle, Item
 from tallymq._produce.engine import Engine
 from tallymq.databases.schema import IDS_MAX, statements
 from tallymq.exceptions import refusal_error
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.outbox.test_outbox import FOR_EVER_S, ROWS, Seen, client, put
-from tests.sdk.transactions.test_fence import Database, begin, checker, database  # noqa: F401 - fixtures
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.checks import Database, begin
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, put
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long
@@ -143,7 +143,7 @@ def test_all_rows_of_a_topic_that_is_gone_are_set_aside_at_once(
 
 
 @pytest.mark.sample(6)
-async def test_what_waits_in_a_table_of_an_earlier_build_is_found(database: Database, checker: Checker) -> None:  # noqa: F811 - fixtures
+async def test_what_waits_in_a_table_of_an_earlier_build_is_found(database: Database, checker: Checker) -> None:
     """In that table `txn_id` has no default, and is NULL for waiting rows."""
     own_adapter, connection = begin(database)
     with closing(connection):

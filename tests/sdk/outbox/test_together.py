@@ -7,11 +7,10 @@ import sys
 from datetime import timedelta
 
 from tallymq import Retry
-from tests.sdk.conftest import ask
-from tests.sdk.outbox.test_mode import WAIT_S, client
-from tests.sdk.outbox.test_outbox import ROWS, Seen, numbers_of
+from tests.support.sdk.banks import ask
+from tests.support.sdk.outbox import ROWS, Seen, numbers_of, outbox_client
 from tests.support.traces import recorded
-from tests.support.waiting import wait_for
+from tests.support.waiting import WAIT_S, wait_for
 
 EXITS = """
 import sqlite3, sys
@@ -33,7 +32,7 @@ def test_delays_redrive_replay_and_traces_work_as_with_half_messages(cluster, to
         wait_for(f"{numbers}", lambda: len(ask(path, "SELECT * FROM seen")) >= len(numbers), WAIT_S)
         assert sorted(number for (number,) in ask(path, "SELECT * FROM seen")) == sorted(numbers)
 
-    with recorded() as traces, client(cluster, path, inbox=f"sqlite:///{path}") as tally:
+    with recorded() as traces, outbox_client(cluster, path, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer(topic, group=f"g-{topic}", ordered="key", retry=Retry(1, "1s"), group_commit=8)
         def note(message, db):

@@ -14,9 +14,9 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import Kit
-from tests.sdk.conftest import Bank, balance
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import Kit
+from tests.support.sdk.banks import Bank, balance
 
 NAMES = [
     *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in ("psycopg-async", "asyncpg", "asyncpg-pool")),

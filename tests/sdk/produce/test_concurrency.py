@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from tallymq import AsyncTally, ForkedHandleError, Receipt, Tally, Unavailable
-from tests.sdk.conftest import Bank
-from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.processes import in_forked_child
+from tests.support.sdk.transactions import received
 
 pytestmark = pytest.mark.long
 
@@ -110,18 +111,6 @@ def test_after_a_fork_a_tally_reconnects_by_itself_in_both_processes(cluster: Cl
     assert len(set(every)) == len(every)
     # Each process has its own instance ID. Otherwise its frames would be taken for duplicates of another's.
     assert len({each[:16] for each in every}) == 5
-
-
-def in_forked_child(work: object) -> int:
-    """Run `work` in a forked child, and return 0 if it succeeded."""
-    child = os.fork()
-    if child == 0:
-        try:
-            work()
-        except BaseException:  # noqa: BLE001 - the exit code says it
-            os._exit(1)
-        os._exit(0)
-    return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
 
 
 @pytest.mark.needs_fork

@@ -8,7 +8,6 @@ import pytest
 from tallymq import AsyncTally, Tally, exceptions
 from tallymq.memory import Broker
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
 
 
 @pytest.mark.parametrize("where", ["memory", "node"])
@@ -51,7 +50,7 @@ def test_a_cancelled_message_is_never_delivered(place):
             tally.cancel(receipts[0].id)
 
 
-def test_the_command_line_and_the_simple_api_cancel(cluster, topic, bare):  # noqa: F811
+def test_the_command_line_and_the_simple_api_cancel(cluster, topic, bare):
     def run(*words):
         return bare("--server", cluster.addresses, "-o", "json", "message", *words)
 

@@ -9,7 +9,7 @@ from tallymq._produce import batcher, engine
 from tallymq._transport import leaders, routes
 from tallymq._transport.channel import StreamCut
 from tallymq.exceptions import refusal_error
-from tests.sdk.produce.test_rejected_topics import PATIENCE_S, Refusing, broker  # noqa: F401 - a fixture
+from tests.support.sdk.fake_nodes import PATIENCE_S, Refusing
 from tests.support.waiting import until
 
 
@@ -22,7 +22,7 @@ async def offsets(tasks):
 
 
 @pytest.mark.parametrize("error", ["NOT_LEADER", "OUTCOME_UNKNOWN", "TOPIC_NOT_READY"])
-async def test_a_later_frame_does_not_overtake_one_that_is_retried(broker, monkeypatch, error):  # noqa: F811
+async def test_a_later_frame_does_not_overtake_one_that_is_retried(broker, monkeypatch, error):
     monkeypatch.setattr(batcher, "BYTES_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0")
@@ -30,7 +30,7 @@ async def test_a_later_frame_does_not_overtake_one_that_is_retried(broker, monke
         assert await offsets(start(tally, range(1, 6))) == [1, 2, 3, 4, 5]
 
 
-async def test_the_parts_of_a_split_frame_keep_their_order(broker, monkeypatch):  # noqa: F811
+async def test_the_parts_of_a_split_frame_keep_their_order(broker, monkeypatch):
     """A proxy refuses the whole frame, and then cuts the stream before the first part has reached the node."""
     failures = [StreamCut("The stream was reset."), refusal_error("BATCH_TOO_LARGE")]
 
@@ -48,7 +48,7 @@ async def test_the_parts_of_a_split_frame_keep_their_order(broker, monkeypatch):
     assert not failures
 
 
-async def test_frames_without_a_common_key_are_still_pipelined(broker, monkeypatch):  # noqa: F811
+async def test_frames_without_a_common_key_are_still_pipelined(broker, monkeypatch):
     monkeypatch.setattr(batcher, "BYTES_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0")
@@ -63,7 +63,7 @@ async def test_frames_without_a_common_key_are_still_pipelined(broker, monkeypat
 
 
 @pytest.fixture
-def late_route(broker, monkeypatch):  # noqa: F811
+def late_route(broker, monkeypatch):
     """The first route lookup fails, and its first caller backs off for longer than the others."""
     pauses = [0.3]
 
@@ -77,7 +77,7 @@ def late_route(broker, monkeypatch):  # noqa: F811
 
 
 @pytest.mark.usefixtures("late_route")
-async def test_messages_that_wait_for_a_route_keep_their_order(broker):  # noqa: F811
+async def test_messages_that_wait_for_a_route_keep_their_order(broker):
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         tasks = start(tally, range(3))
         await until(lambda: "a" in tally._runtime.engine.routes.topics)
@@ -85,7 +85,7 @@ async def test_messages_that_wait_for_a_route_keep_their_order(broker):  # noqa:
         assert await offsets(tasks) == [0, 1, 2, 3]
 
 
-async def test_a_message_that_waits_for_space_is_not_overtaken(broker, monkeypatch):  # noqa: F811
+async def test_a_message_that_waits_for_space_is_not_overtaken(broker, monkeypatch):
     monkeypatch.setattr(engine, "HELD_ITEMS_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("b", "other")
@@ -99,7 +99,7 @@ async def test_a_message_that_waits_for_space_is_not_overtaken(broker, monkeypat
     assert [message.text() for message in broker.messages("a")] == ["0", "1", "2", "3"]
 
 
-async def test_a_message_behind_a_waiting_one_keeps_its_own_timeout(broker, monkeypatch):  # noqa: F811
+async def test_a_message_behind_a_waiting_one_keeps_its_own_timeout(broker, monkeypatch):
     monkeypatch.setattr(engine, "HELD_ITEMS_MAX", 1)
     async with AsyncTally(broker.url, timeout_s=PATIENCE_S) as tally:
         await tally.publish("a", "0")

@@ -15,8 +15,8 @@ from tallymq._produce.batcher import BatchAccumulator, Frame, Item
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import OpenStream
 from tallymq.proto import messaging_pb2
-from tests.sdk.cross_shard import runtime_of
 from tests.support.nodes import Cluster
+from tests.support.sdk.cross_shard import runtime_of
 from tests.support.waiting import until
 
 WAIT_S = 60

@@ -2,8 +2,7 @@
 
 import asyncio
 import contextlib
-import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,46 +16,17 @@ from tallymq._produce import batcher, dispatch
 from tallymq._produce import engine as _engine
 from tallymq._produce.dispatch import TOPIC_ERRORS
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.conftest import Bank, balance
-from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of
-from tests.sdk.transactions.test_transactions import received
-from tests.support.faulty_broker import FaultyBroker, Frame
+from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, balance
+from tests.support.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of
+from tests.support.sdk.fake_nodes import PATIENCE_S, Refusing
+from tests.support.sdk.transactions import received
 from tests.support.waiting import until, wait_for
 from tests.workloads.publishing import browse_all
 
-PATIENCE_S = 60.0
 SOON_S = PATIENCE_S / 3
 """Well below the timeout of the rejected caller."""
-
-
-class Refusing:
-    """Rejects frames with messages of topic "a", using up one error name each time."""
-
-    def __init__(self, broker: FaultyBroker, name: str) -> None:
-        self.names = [name] * 10_000
-        """Taken from the end."""
-        self.seen: list[set[str]] = []
-        self.held: list[Callable[[], None]] | None = None
-        """While this is a list, rejections are held back in it."""
-        broker.on_frame = self._take
-
-    async def _take(self, frame: Frame) -> None:
-        self.seen.append(frame.topics)
-        if "a" not in frame.topics or not self.names:
-            await frame.deliver()
-        elif self.held is None:
-            frame.refuse(self.names.pop())
-        else:
-            self.held.append(functools.partial(frame.refuse, self.names.pop()))
-
-
-@pytest.fixture
-def broker() -> Iterator[FaultyBroker]:
-    with FaultyBroker(make_topics=False) as made:
-        for name in ("a", "b"):
-            made.create_topic(name, 1)
-        yield made
 
 
 @pytest.mark.parametrize("name", sorted(TOPIC_ERRORS))

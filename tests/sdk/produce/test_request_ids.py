@@ -8,7 +8,6 @@ import pytest
 from tallymq import AsyncTally, ConfigurationError, Tally, exceptions
 from tallymq.memory import Broker
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
 
 
 @pytest.mark.parametrize("where", ["memory", "node"])
@@ -30,7 +29,7 @@ async def test_a_restarted_producer_stores_nothing_twice(request, where):
 
 
 @pytest.mark.parametrize("key", ["", "k"])
-def test_the_client_the_simple_api_and_the_command_line_share_request_ids(cluster, topic, key, bare):  # noqa: F811
+def test_the_client_the_simple_api_and_the_command_line_share_request_ids(cluster, topic, key, bare):
     body = "x" * 2_000
     with Tally(cluster.url, compression="zstd") as tally:
         first = tally.publish(topic, body, key=key, headers={"b": "2", "a": "1"}, request_id=topic)

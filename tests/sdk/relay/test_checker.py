@@ -11,9 +11,9 @@ from tallymq import Tally
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.sdk.relay.conftest import every_dialect
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
+from tests.support.sdk.relay import every_dialect
 from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = pytest.mark.long

@@ -1,69 +1,18 @@
 """`tallymq relay` as a user runs it: killed, scraped, and given wrong arguments."""
 
-import contextlib
-import os
 import signal
-import subprocess
-import sys
-import urllib.request
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq.cli.exits import Exit
 from tallymq.relay.metrics import METRICS
-from tests.cli.conftest import Tallymq
-from tests.sdk.outbox.test_outbox import Seen, numbers_of, put
-from tests.sdk.relay.conftest import INSERT, Db, every_dialect
+from tests.support.cli.outcome import Tallymq
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
+from tests.support.sdk.outbox import Seen, numbers_of, put
+from tests.support.sdk.relay import INSERT, Db, Start, every_dialect, scrape
 from tests.support.waiting import wait_for
-
-# Small batches give a kill more steps to land between.
-QUICK = """
-from tallymq.cli import main
-from tallymq._db import reach
-from tallymq._outbox import leases
-from tallymq.relay import intake, metrics, moving
-leases.LEASE_MS, moving.ROWS_MAX, moving.WAITING_MAX, intake.PAUSE_S, metrics.COUNT_S = 1_000, 20, 40, 0.1, 0.1
-reach.CHECK_S = 0.2
-main()
-"""
-Start = Callable[..., subprocess.Popen[bytes]]
-
-
-@pytest.fixture
-def log(tmp_path: Path) -> Path:
-    return tmp_path / "relay.log"
-
-
-@pytest.fixture
-def start(db: Db, log: Path) -> Iterator[Start]:
-    with contextlib.ExitStack() as stack:
-
-        def started(server: str, *arguments: str, url: str = db.url) -> subprocess.Popen[bytes]:
-            command = [sys.executable, "-c", QUICK, "--server", server, "relay", *arguments]
-            environment = os.environ | {"TALLYMQ_DATABASE_URL": url}
-            process = subprocess.Popen(command, env=environment, stderr=stack.enter_context(log.open("ab")))
-            stack.callback(process.wait)
-            stack.callback(process.kill)
-            return process
-
-        yield started
-    print(log.read_text())
-
-
-def scrape(port: int) -> dict[str, float]:
-    try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
-            f"http://127.0.0.1:{port}/metrics", timeout=30
-        ) as reply:
-            families = text_string_to_metric_families(reply.read().decode())
-    except OSError:
-        return {}
-    return {each.name.removeprefix("tallymq_relay_"): each.value for family in families for each in family.samples}
 
 
 @pytest.mark.long

@@ -7,7 +7,7 @@ from tallymq._inbox.causes import Cause
 from tallymq.proto.derived_ids import cause_text
 from tallymq.proto.headers import DERIVED_HEADER, derived_id, first_copy_time_ms, header_of, outbox_id
 from tallymq.proto.messaging_pb2 import Record
-from tests.sdk.relay.conftest import every_dialect
+from tests.support.sdk.relay import every_dialect
 
 CAUSE = cause_text("shop", "a" * 32, 17)
 

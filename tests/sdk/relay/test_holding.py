@@ -18,7 +18,7 @@ from tallymq.relay.holding import free_positions
 from tallymq.relay.intake import Intake
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import table_of
-from tests.sdk.relay.conftest import GROUP, INSERT, Db, every_dialect
+from tests.support.sdk.relay import GROUP, INSERT, Db, every_dialect
 from tests.support.waiting import wait_for
 
 ORDERED = ["t"]

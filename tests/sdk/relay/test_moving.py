@@ -12,11 +12,11 @@ import pytest
 from tallymq import ConfigurationError
 from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq._db.adapter import adapter_of
-from tallymq.proto.headers import RELAYED_HEADER, outbox_id
+from tallymq.proto.headers import outbox_id
 from tallymq.relay import moving, source_rows, status
 from tallymq.relay.encoding import Rejection, encode_rows, time_of
 from tallymq.relay.table import table_of
-from tests.sdk.relay.conftest import DIALECTS, GROUP, INSERT, Db, every_dialect
+from tests.support.sdk.relay import DIALECTS, GROUP, INSERT, Db, every_dialect, headers_of
 from tests.support.waiting import wait_for
 
 DEBEZIUM = table_of("outbox", "debezium", "outbox.event.{}")
@@ -29,10 +29,6 @@ IN_AN_HOUR = {
 
 def blob(db: Db, digits: str) -> str:
     return f"'\\x{digits}'" if db.dialect == "postgresql" else f"X'{digits}'"
-
-
-def headers_of(record) -> dict[str, bytes]:
-    return {each.name: each.value for each in record.headers if each.name != RELAYED_HEADER}
 
 
 @every_dialect

@@ -8,12 +8,10 @@ from tallymq import ConfigurationError, Tally
 from tallymq._db import reach
 from tallymq.cli.exits import Exit
 from tallymq.relay.database import Database
-from tests.sdk.adapters import postgres_bank
-from tests.sdk.outbox.test_outbox import Seen
-from tests.sdk.relay.conftest import DIALECTS, INSERT, Db
-from tests.sdk.relay.test_command import log, scrape, start  # noqa: F401 - fixtures
-from tests.sdk.relay.test_tables import on_postgresql
 from tests.support.ports import free_port
+from tests.support.sdk.adapters import postgres_bank
+from tests.support.sdk.outbox import Seen
+from tests.support.sdk.relay import DIALECTS, INSERT, Db, on_postgresql, scrape
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 
@@ -84,7 +82,7 @@ def set_read_only(server: Postgres, value: str) -> None:
 
 @pytest.mark.long
 @pytest.mark.needs_postgres
-def test_a_relay_is_unhealthy_without_a_primary_and_moves_to_the_new_one(start, cluster, topic) -> None:  # noqa: F811 - a fixture
+def test_a_relay_is_unhealthy_without_a_primary_and_moves_to_the_new_one(start, cluster, topic) -> None:
     with Postgres() as old, Postgres() as new:
         for each in (old, new):
             postgres_bank(each).prepare()

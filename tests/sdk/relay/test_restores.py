@@ -1,7 +1,5 @@
 """A restored row keeps its id under any name, and different rows of two copies never share one."""
 
-# ruff: noqa: F811 - fixtures
-
 import uuid
 
 import pytest
@@ -12,8 +10,8 @@ from tallymq._db.identity import Identity
 from tallymq._outbox import rows as outbox
 from tallymq.relay import restores, status
 from tallymq.relay.table import table_of
-from tests.sdk.relay.conftest import DIALECTS, GROUP, INSERT, Db, every_dialect
-from tests.sdk.relay.copies import SERIAL, Copies, copies, send  # noqa: F401 - a fixture
+from tests.support.sdk.backups import SERIAL, Copies, send
+from tests.support.sdk.relay import DIALECTS, GROUP, INSERT, Db, every_dialect
 
 pytestmark = pytest.mark.long
 

@@ -11,11 +11,9 @@ from tallymq.relay.database import Database
 from tallymq.relay.encoding import time_of
 from tallymq.relay.layout import layout_of
 from tallymq.relay.table import table_of
-from tests.sdk.relay.conftest import DIALECTS, GROUP, Db, every_dialect
-from tests.sdk.relay.test_moving import headers_of
+from tests.support.sdk.relay import DIALECTS, GROUP, Db, every_dialect, headers_of, on_postgresql
 
 OUTBOX = table_of("outbox", topic="t")
-on_postgresql = pytest.mark.parametrize("db", DIALECTS[1:2], indirect=True)
 
 
 def outbox_ids(db: Db) -> list[str]:

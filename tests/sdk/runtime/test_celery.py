@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from celery import Celery
 
-from tests.sdk.conftest import Bank, balance
-from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 from tests.support.process_tree import kill_process_tree
+from tests.support.sdk.banks import balance
+from tests.support.sdk.transactions import received
 
 TASK_S = 120.0
 PROCESSES = 2
@@ -35,11 +35,6 @@ def caller(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Celery]:
         app.config_from_object("celery_settings", force=True)
         yield app
     sys.modules.pop("celery_settings", None)
-
-
-@pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
 
 
 @pytest.fixture

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.process_tree import kill_process_tree
+from tests.support.sdk.transactions import received
 from tests.support.waiting import wait_for
 
 CALL_S = 60.0

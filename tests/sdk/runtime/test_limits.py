@@ -7,10 +7,7 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally, exceptions
 from tallymq.memory import Broker
-from tests.sdk.admin.conftest import name, url  # noqa: F401 - fixtures
 from tests.support.waiting import wait_for
-
-# ruff: noqa: F811 - fixtures
 
 
 @pytest.fixture

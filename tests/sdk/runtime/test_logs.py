@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.sdk.conftest import Bank
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank
 from tests.support.tables import for_each
 
 PACKAGE = Path(__file__).resolve().parents[3] / "sdk"

@@ -7,30 +7,25 @@ import socket
 import ssl
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from tallymq import AsyncTally, Message, Tls
 from tallymq._transport import channel as _channel
 from tallymq._transport import tls as _tls
-from tallymq._transport.channel import ADMIN, BROKEN, MESSAGING, Channels, NodeChannel
+from tallymq._transport.channel import ADMIN, BROKEN, MESSAGING, Channels
 from tallymq._transport.tls import Credentials, ssl_context
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2, messaging_pb2
-from tests.sdk.transport.test_routes import Knowing, serving
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster
+from tests.support.sdk.channels import protocol_of
+from tests.support.sdk.fake_nodes import Knowing, serving
 from tests.support.tcp_proxy import TcpProxy, serve_name
 from tests.support.waiting import until
 
 LAST_STREAM = 2**31 - 1
 """The highest HTTP/2 stream ID. A client's IDs are odd."""
-
-
-def protocol_of(channel: NodeChannel) -> Any:
-    """Return the protocol object of the open connection."""
-    return channel._channel._protocol
 
 
 @pytest.mark.long

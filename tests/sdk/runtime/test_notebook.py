@@ -12,8 +12,8 @@ from jupyter_client.manager import AsyncKernelManager
 from jupyter_core.utils import run_sync
 from nbclient import NotebookClient
 
-from tests.sdk.transactions.test_transactions import received
 from tests.support.nodes import Cluster
+from tests.support.sdk.transactions import received
 
 pytestmark = pytest.mark.long
 

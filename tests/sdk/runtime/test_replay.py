@@ -1,6 +1,5 @@
 """Resets, start times and searches through the SDK, on a node and in memory."""
 
-import secrets
 import sqlite3
 import time
 from contextlib import closing
@@ -25,11 +24,6 @@ def url(request):
         return
     with Broker() as broker:
         yield broker.url
-
-
-@pytest.fixture
-def name():
-    return f"n-{secrets.token_hex(6)}"
 
 
 def test_an_inbox_applies_replayed_messages_only_when_asked(url, name, tmp_path):

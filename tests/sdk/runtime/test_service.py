@@ -12,8 +12,8 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import AsyncTally, ConfigurationError, Decision, Step, Tally, Unavailable, UnknownTopic
 from tallymq.admin import AccessKey, Grant
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk.conftest import ask, balance
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import ask, balance
 from tests.support.waiting import wait_for
 
 

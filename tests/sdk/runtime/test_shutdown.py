@@ -22,8 +22,8 @@ from tallymq._produce.engine import Engine
 from tallymq._runtime.flows import publish
 from tallymq._runtime.runtime import Runtime
 from tallymq._transport import routes
-from tests.sdk.consume.test_consuming import all_acknowledged
 from tests.support.nodes import Cluster
+from tests.support.sdk.consuming import GIVEN_UP, LONG_LEASE_S, all_acknowledged, attempts_seen
 from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.long
@@ -31,9 +31,6 @@ pytestmark = pytest.mark.long
 SIGNALLED = Path(__file__).parents[1] / "signalled_program.py"
 SIGNALS = pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 CLIENTS = pytest.mark.parametrize("client", ["Tally", "AsyncTally"])
-GIVEN_UP = "did not finish within shutdown_timeout_s"
-# Far longer than any test waits, so an earlier redelivery proves that the message was released.
-LONG_LEASE_S = 3_600
 
 
 @contextmanager
@@ -51,20 +48,6 @@ def signalled(
     finally:
         ran.kill()
         ran.communicate()
-
-
-def attempts_seen(cluster: Cluster, topic: str, group: str, count: int) -> list[int]:
-    """Return the attempt numbers of the next `count` messages that another consumer of the group gets."""
-    attempts: list[int] = []
-    with Tally(cluster.url) as tally:
-
-        @tally.consumer(topic, group=group, concurrency=1)
-        def handle(message: Message) -> None:
-            attempts.append(message.attempt)
-
-        tally.start()
-        wait_for("delivered again", lambda: len(attempts) >= count and all_acknowledged(cluster, group, topic))
-    return attempts
 
 
 @CLIENTS

@@ -11,8 +11,8 @@ import pytest
 
 from tallymq import Tally
 from tallymq._consume import leases
-from tests.sdk import adapters
-from tests.sdk.adapters import SUBTRACT
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import SUBTRACT
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_postgres]

@@ -1,31 +1,15 @@
 """Added queues, priorities and retention holders look the same on a node and in memory."""
 
 import asyncio
-import secrets
 from datetime import timedelta
 
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Tally, exceptions
-from tallymq.memory import Broker
 from tallymq.proto.broker_logic.priorities import STARVATION_LIMIT, PriorityScheduler
 from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.long
-
-
-@pytest.fixture(params=["memory", "node"])
-def url(request):
-    if request.param == "node":
-        yield request.getfixturevalue("cluster").url
-        return
-    with Broker(make_topics=False) as broker:
-        yield broker.url
-
-
-@pytest.fixture
-def name():
-    return f"n-{secrets.token_hex(6)}"
 
 
 def test_retention_changes_and_the_groups_that_hold_it_back_are_named(url, name):

@@ -5,19 +5,12 @@ import sqlite3
 
 import pytest
 
-from tallymq import Retry, Step, Tally
+from tallymq import Tally
 from tallymq._runtime import flows
 from tallymq.sagas.progress import Progress
-from tests.sdk.conftest import ask
-
-WAIT_S = 60.0
-HOUR_S = 3_601
-ONCE = Retry(1, "1s")
-REPLIES = "shop.order.replies"
-
-
-def step(topic, **options):
-    return Step(topic, **{"group": "stock", "compensate": f"{topic}.undo", **options})
+from tests.support.sdk.banks import ask
+from tests.support.sdk.sagas import ONCE, REPLIES
+from tests.support.waiting import WAIT_S
 
 
 class World:

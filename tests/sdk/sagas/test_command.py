@@ -13,17 +13,18 @@ from prometheus_client.parser import text_string_to_metric_families
 from tallymq import Decline, Step, Tally
 from tallymq.cli.exits import Exit
 from tallymq.sagas import store
-from tests.cli.conftest import _clean_environment, bare  # noqa: F401 - fixtures
-from tests.sdk import adapters
-from tests.sdk.conftest import ask
-from tests.sdk.sagas.conftest import ONCE, REPLIES, WAIT_S, step
-from tests.support import toolchains
+from tests.support import nodejs, toolchains
 from tests.support.ports import free_port
-from tests.support.waiting import wait_for
+from tests.support.sdk import adapters
+from tests.support.sdk.banks import ask
+from tests.support.sdk.sagas import ONCE, REPLIES, step
+from tests.support.waiting import WAIT_S, wait_for
+
+pytestmark = pytest.mark.usefixtures("clean_environment")
 
 
 @pytest.fixture
-def saga(bare):  # noqa: F811 - a fixture
+def saga(bare):
     return lambda *words: bare("saga", *words)
 
 

@@ -5,15 +5,16 @@ from contextlib import nullcontext
 import pytest
 
 from tallymq import Decline, SagaExists, Step
-from tests.sdk.adapters import ADD, SUBTRACT, done, entered, raise_if
-from tests.sdk.databases.test_adapters import Running, kit  # noqa: F401 - a fixture
-from tests.sdk.sagas.conftest import HOUR_S, WAIT_S, step
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import ADD, SUBTRACT, done, entered, raise_if
+from tests.support.sdk.sagas import HOUR_S, step
 from tests.support.traces import recorded
+from tests.support.waiting import WAIT_S
 
 
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
-async def test_a_transfer_is_credited_or_refunded(kit, place, mode):  # noqa: F811 - a fixture
+async def test_a_transfer_is_credited_or_refunded(kit, place, mode):
     tally = kit.client(place.url, group="bank", checker=kit.where, inbox=kit.where, mode=mode, compression="zstd")
     steps = [Step("fees", group="bank", compensate="fees.undo"), Step("credits", group="bank")]
     transfer = tally.saga("transfer", steps, concurrency=1, inbox=kit.sessions or kit.where)

@@ -7,9 +7,9 @@ import pytest
 
 from tallymq import Retry, Step, Tally
 from tallymq.admin import AccessKey, Grant
-from tests.sdk.adapters import ADD, raise_if
-from tests.sdk.conftest import ask, balance
-from tests.sdk.sagas.conftest import REPLIES
+from tests.support.sdk.adapters import ADD, raise_if
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.sagas import REPLIES
 from tests.support.waiting import wait_for
 
 GRANTS = {

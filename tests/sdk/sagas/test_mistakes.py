@@ -9,13 +9,9 @@ import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Decline, Step, Tally
 from tallymq.sagas.progress import EVENTS_MAX, Progress
-from tests.sdk.adapters import SUBTRACT
-from tests.sdk.conftest import ask, balance
-from tests.sdk.sagas.conftest import ONCE, REPLIES, step
-
-
-async def awaiting(_saga, _db):
-    pass
+from tests.support.sdk.adapters import SUBTRACT
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.sagas import ONCE, REPLIES, awaiting, step
 
 
 @pytest.mark.parametrize(

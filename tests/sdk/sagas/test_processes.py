@@ -9,15 +9,13 @@ import pytest
 
 from tallymq import AsyncTally, Decline, Retry, SagaExists, Tally
 from tallymq.sagas import command_of, replies, timers
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk import adapters
-from tests.sdk.adapters import ADD, raise_if
-from tests.sdk.conftest import ask
-from tests.sdk.databases.test_adapters import ONE_EACH, bank_of
-from tests.sdk.sagas.conftest import HOUR_S, ONCE, REPLIES, WAIT_S, step
-from tests.sdk.sagas.test_mistakes import awaiting
 from tests.support import replicas
-from tests.support.waiting import wait_for
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import ADD, bank_of, raise_if
+from tests.support.sdk.banks import ask
+from tests.support.sdk.driver_params import ONE_EACH
+from tests.support.sdk.sagas import HOUR_S, ONCE, REPLIES, awaiting, step
+from tests.support.waiting import WAIT_S, wait_for
 
 
 def deploy(world, *callbacks, **options):
@@ -112,7 +110,7 @@ def test_an_on_done_that_is_added_beside_on_failed_does_not_run_for_old_sagas(wo
     assert (world.progress.state, world.ends) == ("done", [])
 
 
-def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare):  # noqa: F811 - a fixture
+def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare):
     words = ["saga", "forget-callback", "on_failed", f"sqlite:///{declining.shop_path}", "-o", "json"]
     words += ["--group", "shop", "--name", "order"]
     deploy(declining, "failed").close()
@@ -149,7 +147,7 @@ def test_without_the_barrier_table_on_done_runs_late_unless_it_was_added_later(w
     assert (world.ends, world.progress.has_skipped) == (ends, False)
 
 
-def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bare):  # noqa: F811 - a fixture
+def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bare):
     ask(declining.shop_path, "ALTER TABLE tallymq_barrier RENAME TO hidden")
     with deploy(declining):
         declining.start()

@@ -8,12 +8,11 @@ import pytest
 
 from tallymq import Decline, Tally
 from tallymq._db.steps import now_ms
-from tests.sdk.adapters import SUBTRACT
-from tests.sdk.conftest import ask
-from tests.sdk.databases.test_adapters import ONE_EACH, bank_of
-from tests.sdk.inbox.conftest import no_waiting  # noqa: F401 - a fixture
-from tests.sdk.sagas.conftest import WAIT_S, step
-from tests.support.waiting import wait_for
+from tests.support.sdk.adapters import SUBTRACT, bank_of
+from tests.support.sdk.banks import ask
+from tests.support.sdk.driver_params import ONE_EACH
+from tests.support.sdk.sagas import step
+from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = pytest.mark.usefixtures("no_waiting")
 BARRIERS = "SELECT state FROM tallymq_barrier WHERE topic <> ''"

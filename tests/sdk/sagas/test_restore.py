@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tallymq import Decline
-from tests.sdk.sagas.conftest import REPLIES, step
+from tests.support.sdk.sagas import REPLIES, step
 
 
 def back_up(path):

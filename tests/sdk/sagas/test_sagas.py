@@ -6,9 +6,9 @@ import pytest
 
 from tallymq import Decline, Reject, Retry, RetryLater, SagaExists, Step
 from tallymq.sagas import command_of
-from tests.sdk.conftest import ask
-from tests.sdk.sagas.conftest import HOUR_S, REPLIES, WAIT_S, step
-from tests.support.waiting import wait_for
+from tests.support.sdk.banks import ask
+from tests.support.sdk.sagas import HOUR_S, REPLIES, step
+from tests.support.waiting import WAIT_S, wait_for
 
 
 def test_steps_run_in_order_and_see_the_earlier_results(world):

@@ -13,9 +13,9 @@ import pytest
 from tallymq import Reject
 from tallymq._consume.inbox_outage import NotReady
 from tallymq.databases.schema import table_names
-from tests.sdk.adapters import postgres_bank
-from tests.sdk.relay.conftest import Db
-from tests.sdk.sink.databases import databases, on, read, running  # noqa: F401 - a fixture
+from tests.support.sdk.adapters import postgres_bank
+from tests.support.sdk.relay import Db
+from tests.support.sdk.sink import on, read, running
 from tests.support.servers import Postgres
 from tests.support.waiting import wait_for
 
@@ -23,8 +23,8 @@ NOON = '"2031-07-01T14:00:00+02:00"'
 
 
 @pytest.fixture
-def db(databases, product):  # noqa: F811
-    made = databases(product)
+def db(sink_databases, product):
+    made = sink_databases(product)
     made.do("DROP TABLE IF EXISTS t")
     return made
 

@@ -9,8 +9,7 @@ from tallymq.relay.database import Database
 from tallymq.sink.drivers import driver_of
 from tallymq.sink.identity import SinkIdentity
 from tallymq.sink.targets import Statements, Table
-from tests.sdk.relay.conftest import every_dialect
-from tests.sdk.sink.test_sink import start  # noqa: F401 - a fixture
+from tests.support.sdk.relay import every_dialect
 from tests.support.waiting import wait_for
 
 INSERT = "INSERT INTO item (n, note) VALUES (:n, 'private')"
@@ -47,7 +46,7 @@ def test_other_statements_tables_and_databases_differ(shop, tmp_path):
 
 
 @pytest.mark.long
-def test_two_sinks_with_different_statements_are_reported(start, cluster, topic, tmp_path):  # noqa: F811
+def test_two_sinks_with_different_statements_are_reported(start, cluster, topic, tmp_path):
     start(topic, "--into", "item")
     start(topic, "--sql", INSERT)
     wait_for("both warnings", lambda: (tmp_path / "log").read_text().count("Different handlers") == 2)
@@ -57,7 +56,7 @@ def test_two_sinks_with_different_statements_are_reported(start, cluster, topic,
 @pytest.mark.long
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("db", ["postgresql"], indirect=True)
-def test_a_sink_that_outlives_a_restart_of_its_database_takes_the_new_name(start, shop, postgres, cluster, topic):  # noqa: F811
+def test_a_sink_that_outlives_a_restart_of_its_database_takes_the_new_name(start, shop, postgres, cluster, topic):
     def bill(_message):
         pass
 

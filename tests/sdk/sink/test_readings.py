@@ -6,12 +6,12 @@ import pytest
 
 from tallymq import Reject
 from tallymq.sink.running import log_risks
-from tests.sdk.sink.databases import databases, on, running  # noqa: F401 - a fixture
+from tests.support.sdk.sink import on, running
 
 
 @pytest.fixture
-def db(databases, product):  # noqa: F811
-    made = databases(product)
+def db(sink_databases, product):
+    made = sink_databases(product)
     made.do("DROP TABLE IF EXISTS t")
     return made
 

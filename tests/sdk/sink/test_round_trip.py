@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from tallymq._base.encoding import encode_body
-from tests.sdk.sink.databases import MARKS, databases, read, running  # noqa: F401 - a fixture
+from tests.support.sdk.sink import MARKS, read, running
 
 WORDS = ["", "NULL", "null", "true", "12", "0.50", "1e3", "{a,b}", '"', "\\", "'", "%s", " x y", "é", "😀", "\n", "[]"]
 EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -293,13 +293,13 @@ def pairs(count, chosen, mark):
     ("sender", "product", "count"),
     pairs(30, SAMPLE, pytest.mark.long) + pairs(1_000, itertools.product(SENDERS, MARKS), pytest.mark.soak),
 )
-def test_a_row_arrives_equal(databases, product, sender, count):  # noqa: F811
+def test_a_row_arrives_equal(sink_databases, product, sender, count):
     rows = generated(f"{sender} {product} {count}", count, in_milliseconds=sender == "javascript")
     if sender in MARKS:
-        bodies = from_trigger(databases(sender), sender, rows)
+        bodies = from_trigger(sink_databases(sender), sender, rows)
     else:
         bodies = from_python(rows) if sender == "python" else from_javascript(rows)
-    db, values = databases(product), [f":{name}?" for name in TYPES]
+    db, values = sink_databases(product), [f":{name}?" for name in TYPES]
     update = f"UPDATE t SET {', '.join(f'{name} = :{name}?' for name in TYPES)} WHERE n = :n"
     for statements in (
         [],

@@ -4,8 +4,6 @@ import contextlib
 import json
 import os
 import re
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from decimal import Decimal
@@ -23,14 +21,12 @@ from tallymq.sink.handler import NotApplied, Sink, logged_cause
 from tallymq.sink.metrics import METRICS
 from tallymq.sink.running import warn_of_another_database
 from tallymq.sink.targets import Statements, Table
-from tests.sdk.adapters import delivered
-from tests.sdk.relay.conftest import every_dialect
-from tests.sdk.relay.test_command import scrape
-from tests.sdk.sink.conftest import CREDIT
 from tests.support.ports import free_port
+from tests.support.sdk.adapters import delivered
+from tests.support.sdk.relay import every_dialect, scrape
+from tests.support.sdk.sink import CREDIT
 from tests.support.waiting import wait_for
 
-QUICK = "from tallymq.cli import main; from tallymq.sink import metrics; metrics.CHECK_S = 0.2; main()"
 CHILDREN = (
     "CREATE TABLE item (n INT PRIMARY KEY, parent INT, CONSTRAINT has_parent FOREIGN KEY (parent) REFERENCES item (n))"
 )
@@ -282,23 +278,6 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
         ran = bare("--server", f"127.0.0.1:{free_port()}", "sink", "t", shop.url, "--group", "g", *arguments)
         assert (ran.code, error in ran.err) == (Exit.USAGE, True), ran.err
         assert "never started" not in ran.err
-
-
-@pytest.fixture
-def start(shop, cluster, tmp_path):
-    with contextlib.ExitStack() as stack:
-
-        def started(topic, *arguments):
-            command = [sys.executable, "-c", QUICK, "--server", cluster.addresses, "sink", topic, "--group", topic]
-            log = stack.enter_context((tmp_path / "log").open("ab"))
-            environment = os.environ | {"TALLYMQ_DATABASE_URL": shop.url}
-            process = subprocess.Popen([*command, *arguments], env=environment, stderr=log)
-            stack.callback(process.wait)
-            stack.callback(process.kill)
-            return process
-
-        yield started
-    print((tmp_path / "log").read_text())
 
 
 @pytest.mark.long

@@ -11,7 +11,7 @@ from tallymq.sink.fields import document_of
 from tallymq.sink.readings import Reader, ValueOptions
 from tallymq.sink.session import Session
 from tallymq.sink.templates import parse
-from tests.sdk.adapters import delivered
+from tests.support.sdk.adapters import delivered
 
 
 def values(sql, body, dialect="postgresql", **facts):

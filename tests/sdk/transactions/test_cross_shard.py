@@ -13,48 +13,32 @@ from tallymq import Message, Tally
 from tallymq._base.records import outgoing, queue_of_key
 from tallymq._produce.batcher import BATCHES_MAX, BYTES_MAX, RECORDS_MAX, Item, cut_frames
 from tallymq._transport.routes import Routes
-from tallymq.memory import Broker
-from tests.sdk.brokers import Memory, Order, Place, RealNode
-from tests.sdk.conftest import Bank, balance
-from tests.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of, transfer
+from tests.support.sdk.banks import balance
+from tests.support.sdk.brokers import Order, Place
+from tests.support.sdk.cross_shard import WAIT_S, WITHDRAW, runtime_of, transfer
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long
 
 
-@pytest.fixture(params=["memory", "node"])
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
-    """The node has four shards, over which the queues of each topic are spread."""
-    if request.param == "node":
-        yield RealNode(request.getfixturevalue("cluster"))
-        return
-    with Broker(make_topics=False, check_after_s=1.0, orphan_after_s=0.5) as broker:
-        yield Memory(broker)
-
-
 @pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
-
-
-@pytest.fixture
-def tally(place: Place, lilei: Path) -> Iterator[Tally]:
-    with Tally(place.url, group="bank", checker=f"sqlite:///{lilei}", timeout_s=WAIT_S) as made:
+def tally(backend: Place, lilei: Path) -> Iterator[Tally]:
+    with Tally(backend.url, group="bank", checker=f"sqlite:///{lilei}", timeout_s=WAIT_S) as made:
         made.start()
         yield made
 
 
-def topics(place: Place, count: int) -> list[str]:
+def topics(backend: Place, count: int) -> list[str]:
     names = [f"t-{secrets.token_hex(6)}" for _ in range(count)]
     for name in names:
-        place.create_topic(name)
+        backend.create_topic(name)
     return names
 
 
-def received(place: Place, names: list[str], count: int) -> list[Message]:
+def received(backend: Place, names: list[str], count: int) -> list[Message]:
     """Return the first messages to arrive from any of these topics."""
     got: list[Message] = []
-    with Tally(place.url) as reader:
+    with Tally(backend.url) as reader:
         for name in names:
             reader.consumer(name, group="reader", concurrency=1)(got.append)
         reader.start()
@@ -62,16 +46,16 @@ def received(place: Place, names: list[str], count: int) -> list[Message]:
     return got
 
 
-def test_all_messages_arrive_under_the_returned_ids(place: Place, tally: Tally, lilei: Path) -> None:
-    names = topics(place, 3)
+def test_all_messages_arrive_under_the_returned_ids(backend: Place, tally: Tally, lilei: Path) -> None:
+    names = topics(backend, 3)
     ids = transfer(tally, lilei, names)
-    got = {message.id: message.json() for message in received(place, names, 9)}
+    got = {message.id: message.json() for message in received(backend, names, 9)}
     assert [got[each] for each in ids] == [{"n": number} for number in range(9)]
     assert balance(lilei) == 900
 
 
-def test_it_is_one_transaction_with_one_marker_and_one_decision(place: Place, tally: Tally, lilei: Path) -> None:
-    names = topics(place, 3)
+def test_it_is_one_transaction_with_one_marker_and_one_decision(backend: Place, tally: Tally, lilei: Path) -> None:
+    names = topics(backend, 3)
     asked: list[int] = []
     connection = sqlite3.connect(lilei, timeout=30)
     connection.set_trace_callback(
@@ -82,16 +66,16 @@ def test_it_is_one_transaction_with_one_marker_and_one_decision(place: Place, ta
         for number in range(9):
             tx.publish(names[number % 3], {"n": number}, key=f"key-{number}")
     connection.close()
-    received(place, names, 9)
-    states = [state for name in names for state in place.states(name)]
+    received(backend, names, 9)
+    states = [state for name in names for state in backend.states(name)]
     assert [how for _, how in states].count("call") == 1
     assert {what for what, _ in states} == {"committed"}
     assert asked == [2], "one row, with one id"
     assert len(tx.message_ids) == 9
 
 
-def test_no_message_of_a_rolled_back_transaction_arrives(place: Place, tally: Tally, lilei: Path) -> None:
-    names = topics(place, 3)
+def test_no_message_of_a_rolled_back_transaction_arrives(backend: Place, tally: Tally, lilei: Path) -> None:
+    names = topics(backend, 3)
     connection = sqlite3.connect(lilei, timeout=30)
     connection.execute("CREATE TABLE child (id INTEGER REFERENCES account (balance) DEFERRABLE INITIALLY DEFERRED)")
     connection.execute("CREATE UNIQUE INDEX one ON account (balance)")
@@ -110,16 +94,16 @@ def test_no_message_of_a_rolled_back_transaction_arrives(place: Place, tally: Ta
     connection.close()
     wait_for(
         "all rolled back",
-        lambda: {what for name in names for what, _ in place.states(name)} == {"rolled back"},
+        lambda: {what for name in names for what, _ in backend.states(name)} == {"rolled back"},
     )
     for name in names:
         tally.publish(name, b"end")
-    assert [message.body for message in received(place, names, 3)] == [b"end"] * 3
+    assert [message.body for message in received(backend, names, 3)] == [b"end"] * 3
 
 
-def test_delayed_and_ordered_ones_may_be_among_them(place: Place, tally: Tally, lilei: Path) -> None:
-    plain, ordered = topics(place, 1)[0], f"t-{secrets.token_hex(6)}"
-    place.create_topic(ordered, order="key")
+def test_delayed_and_ordered_ones_may_be_among_them(backend: Place, tally: Tally, lilei: Path) -> None:
+    plain, ordered = topics(backend, 1)[0], f"t-{secrets.token_hex(6)}"
+    backend.create_topic(ordered, order="key")
     connection = sqlite3.connect(lilei, timeout=30)
     due = datetime.now(UTC) + timedelta(seconds=2)
     with tally.transaction(connection) as tx:
@@ -129,9 +113,9 @@ def test_delayed_and_ordered_ones_may_be_among_them(place: Place, tally: Tally, 
         tx.publish(plain, b"at once", key="k")
         tx.publish(plain, b"later", key="k", deliver_at=due)
     connection.close()
-    assert [message.json()["n"] for message in received(place, [ordered], 4)] == [0, 1, 2, 3]
-    place.pass_time(2.5)
-    assert [message.body for message in received(place, [plain], 2)] == [b"at once", b"later"]
+    assert [message.json()["n"] for message in received(backend, [ordered], 4)] == [0, 1, 2, 3]
+    backend.pass_time(2.5)
+    assert [message.body for message in received(backend, [plain], 2)] == [b"at once", b"later"]
 
 
 @pytest.mark.parametrize(
@@ -156,28 +140,28 @@ async def test_the_items_of_a_shard_are_divided_into_frames_that_a_node_takes(
 
 @pytest.mark.parametrize("order", ["key", None])
 def test_more_than_one_frame_of_a_shard_arrives_whole_and_in_order(
-    place: Place, tally: Tally, lilei: Path, order: Order
+    backend: Place, tally: Tally, lilei: Path, order: Order
 ) -> None:
     name = f"t-{secrets.token_hex(6)}"
-    place.create_topic(name, order=order)
+    backend.create_topic(name, order=order)
     connection = sqlite3.connect(lilei, timeout=30)
     with tally.transaction(connection) as tx:
         connection.execute(WITHDRAW)
         for number in range(10):
             tx.publish(name, {"n": number, "filler": "x" * 70_000}, key="one")
     connection.close()
-    got = received(place, [name], 10)
+    got = received(backend, [name], 10)
     assert [message.json()["n"] for message in got] == list(range(10))
     assert [message.id for message in got] == tx.message_ids
-    wait_for("all decided", lambda: {what for what, _ in place.states(name)} == {"committed"})
+    wait_for("all decided", lambda: {what for what, _ in backend.states(name)} == {"committed"})
     # A 256 KiB frame holds three messages, and the last frame is the coordinator.
-    assert sorted(how for _, how in place.states(name)) == ["call", *["coordinator"] * 3]
+    assert sorted(how for _, how in backend.states(name)) == ["call", *["coordinator"] * 3]
 
 
 def test_a_transaction_is_rerouted_whole_when_a_topic_grows(
-    place: Place, tally: Tally, lilei: Path, monkeypatch: pytest.MonkeyPatch
+    backend: Place, tally: Tally, lilei: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    names = topics(place, 3)
+    names = topics(backend, 3)
     forgotten: list[str] = []
     forget = Routes.forget_topic
     monkeypatch.setattr(Routes, "forget_topic", lambda self, topic: (forgotten.append(topic), forget(self, topic))[1])
@@ -187,16 +171,16 @@ def test_a_transaction_is_rerouted_whole_when_a_topic_grows(
     routes.topics[names[1]] = routes.topics[names[1]][:2]
     ids = transfer(tally, lilei, names)
     assert sorted(set(forgotten)) == sorted(names)
-    got = received(place, names, 18)
+    got = received(backend, names, 18)
     assert sorted(message.json()["n"] for message in got) == sorted([*range(9), *range(9)])
     assert set(ids) <= {message.id for message in got}
 
 
-@pytest.mark.parametrize("place", ["node"], indirect=True)
+@pytest.mark.parametrize("backend", ["node"], indirect=True)
 def test_all_messages_arrive_if_the_first_topic_was_recreated_on_another_shard(
-    place: Place, tally: Tally, lilei: Path
+    backend: Place, tally: Tally, lilei: Path
 ) -> None:
-    names = topics(place, 2)
+    names = topics(backend, 2)
     transfer(tally, lilei, names, 2)
     routes = runtime_of(tally).engine.routes
     places = [routes.topics[name] for name in names]
@@ -204,4 +188,4 @@ def test_all_messages_arrive_if_the_first_topic_was_recreated_on_another_shard(
     # Simulate a stale route to another shard.
     routes.topics[names[0]] = (min({*places[0]} - used),) * len(places[0])
     transfer(tally, lilei, names, 2)
-    assert sorted(message.json()["n"] for message in received(place, names, 4)) == [0, 0, 1, 1]
+    assert sorted(message.json()["n"] for message in received(backend, names, 4)) == [0, 0, 1, 1]

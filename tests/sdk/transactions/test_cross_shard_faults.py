@@ -13,15 +13,10 @@ from tallymq._produce.dispatch import Dispatcher
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import MemoryFull, OutcomeUnknown, Refused, SimulatedCrash
 from tallymq.memory import Broker
-from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
 from tests.support.faulty_broker import FaultyBroker, Frame
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.cross_shard import WAIT_S, WITHDRAW, bodies, runtime_of, transfer
 from tests.support.waiting import wait_for
-
-
-@pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ import pytest
 
 from tallymq import Message, Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.conftest import Bank, balance
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, balance
 from tests.support.waiting import wait_for
 
 TOPICS = ("orders", "mails")

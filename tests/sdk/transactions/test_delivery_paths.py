@@ -10,8 +10,8 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import Session, sessionmaker
 
 from tallymq import AsyncTally, ConfigurationError, DeliveryPath, Tally, Way
-from tests.sdk.conftest import Bank, ask
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask
 
 SUBTRACT = sqlalchemy.text("UPDATE account SET balance = balance - 1")
 

@@ -13,11 +13,9 @@ from tallymq._db.identity import identify
 from tallymq._db.steps import Statement, now_ms
 from tallymq.doctor import examine
 from tallymq.proto.broker_pb2_grpc import BrokerStub
-from tests.sdk.relay.conftest import DIALECTS, db  # noqa: F401 - a fixture
 from tests.service.core.simple.calls import message, prepare
+from tests.support.sdk.relay import DIALECTS
 from tests.support.waiting import wait_for
-
-# ruff: noqa: F811 - the fixture
 
 SECTION = (Path(__file__).parents[3] / "docs/table-sql.md").read_text("utf-8").partition("## Naming the database")[2]
 STATEMENTS = dict(re.findall(r"```sql\n-- (\w+)[^\n]*\n(.*?)\n```", SECTION, re.DOTALL))

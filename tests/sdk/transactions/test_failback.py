@@ -9,11 +9,10 @@ from tallymq import Tally
 from tallymq._db import lineage
 from tallymq.cli.exits import Exit
 from tallymq.doctor import examine
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk import adapters
-from tests.sdk.transactions.test_other_databases import ROLLED_BACK, decision_by, leave_in_doubt, run
-from tests.sdk.transactions.test_transactions import wait_decided
 from tests.support.replicas import ask
+from tests.support.sdk import adapters
+from tests.support.sdk.checks import ROLLED_BACK, decision_by, leave_in_doubt, run
+from tests.support.sdk.transactions import wait_decided
 from tests.support.servers import MariaDb, MySql
 from tests.support.waiting import wait_for
 
@@ -77,7 +76,7 @@ def test_each_primary_decides_what_the_one_before_it_left(cluster, topic, pair):
     assert "group" not in {each.check for each in examine(pair.books.url())}
 
 
-def test_doctor_prints_the_command_for_a_primary_that_still_replicates(cluster, topic, pair, bare):  # noqa: F811 - a fixture
+def test_doctor_prints_the_command_for_a_primary_that_still_replicates(cluster, topic, pair, bare):
     run(pair.books, lineage.heartbeat("mysql"))
     pair.switch(is_circular=True)
     leave_in_doubt(cluster, topic, pair.books, commits=False)

@@ -2,13 +2,9 @@
 
 import asyncio
 import contextlib
-import sqlite3
 import threading
-from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any, cast
 
 import pytest
@@ -20,104 +16,11 @@ from tallymq._db.sources import source_of
 from tallymq._produce.engine import Engine
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq.databases import schema
-from tallymq.databases.schema import statements, table_names
-from tests.sdk import adapters
-from tests.sdk.databases.test_adapters import bank_of
+from tests.support.sdk.checks import ID, Database, begin, make_tables
 from tests.support.servers import MariaDb
 from tests.support.waiting import until
 
-ID = "0123456789abcdef" * 2
 OTHER = "f" * 32
-Connect = Callable[[], Any]
-
-
-@dataclass
-class Database:
-    """A real database with the SDK's tables: the checker's source, and the application's connections."""
-
-    url: str
-    connect: Connect
-    waits: bool
-    """True if a check waits on an uncommitted row and then answers "unknown". False if it waits on the whole database.
-    """
-    where: Any = None
-
-
-def make_tables(connection: Any, dialect: str) -> None:
-    cursor = connection.cursor()
-    for sql in (*(f"DROP TABLE IF EXISTS {name}" for name in table_names()), *statements(dialect)):
-        cursor.execute(sql)
-    connection.commit()
-    connection.close()
-
-
-BY_URL = {
-    "sqlite": (),
-    "postgresql": pytest.mark.needs_postgres,
-    "mysql": pytest.mark.needs_mariadb,
-    "sqlalchemy-sqlite": (),
-    "sqlalchemy-postgresql": pytest.mark.needs_postgres,
-    "sqlalchemy-mysql": pytest.mark.needs_mariadb,
-}
-ASYNC = {
-    "aiosqlite": (),
-    "psycopg-async": pytest.mark.needs_postgres,
-    "asyncpg": pytest.mark.needs_postgres,
-    "aiomysql": pytest.mark.needs_mariadb,
-    "sqlalchemy-asyncsession-aiosqlite": (),
-    "sqlalchemy-async-psycopg": pytest.mark.needs_postgres,
-    "sqlalchemy-asyncsession-asyncpg": pytest.mark.needs_postgres,
-    "sqlalchemy-asyncsession-aiomysql": pytest.mark.needs_mariadb,
-}
-"""Connection factories and engines, as made by tests/sdk/adapters.py."""
-
-
-@pytest.fixture(params=[pytest.param(name, marks=marks) for name, marks in (BY_URL | ASYNC).items()])
-async def database(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Database]:
-    if request.param not in BY_URL:
-        bank = bank_of(request, tmp_path, request.param)
-        make_tables(bank.connect(), bank.dialect)
-        kit = await adapters.make(request.param, bank)
-        # Given only a URL, SQLite checks would use a blocking connection.
-        where = kit.connect if request.param == "aiosqlite" else kit.where
-        yield Database(bank.url(), bank.connect, bank.dialect != "sqlite", where)
-        await kit.close()
-        return
-    name = request.param.removeprefix("sqlalchemy-")
-    through_sqlalchemy = name != request.param
-    if name == "sqlite":
-        path = tmp_path / "bank.db"
-        made = Database(f"sqlite:///{path}", lambda: sqlite3.connect(path, timeout=30), False)
-        url = made.url.replace("sqlite", "sqlite+pysqlite")
-    elif name == "mysql":
-        server = request.getfixturevalue("mariadb")
-        import pymysql
-
-        settings = {"host": "127.0.0.1", "port": server.port, "user": "root", "database": "bank"}
-        made = Database(f"mysql://root@127.0.0.1:{server.port}/bank", lambda: pymysql.connect(**settings), True)
-        url = made.url.replace("mysql", "mysql+pymysql")
-    else:
-        server = request.getfixturevalue("postgres")
-        import psycopg
-
-        made = Database(server.url, lambda: psycopg.connect(server.url), True)
-        url = made.url.replace("postgresql", "postgresql+psycopg")
-    make_tables(made.connect(), name)
-    made.where = url if through_sqlalchemy else made.url
-    yield made
-
-
-@pytest.fixture
-def checker(database: Database) -> Iterator[Checker]:
-    with ThreadPoolExecutor(4) as executor:
-        yield Checker(source_of(database.where), executor)
-
-
-def begin(database: Database) -> tuple[Any, Any]:
-    connection = database.connect()
-    own_adapter = adapter_of(connection)
-    own_adapter.begin(connection)
-    return own_adapter, connection
 
 
 async def test_a_committed_marker_is_a_commit_and_stays_one(database: Database, checker: Checker) -> None:

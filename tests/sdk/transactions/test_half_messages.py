@@ -7,17 +7,12 @@ import pytest
 
 from tallymq import AlreadyRolledBack, AsyncTally, Decision, HalfMessage, Tally
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import ask
+from tests.support.sdk.transactions import received, transactions, wait_decided
 from tests.support.waiting import wait_for
 
 IN_DOUBT = admin_pb2.TRANSACTION_STATE_IN_DOUBT
-
-
-@pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, Tally
-from tests.sdk.conftest import balance
 from tests.support.interruptions import UNAWAITED, interruptions
+from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S
 
 pytestmark = [pytest.mark.long, UNAWAITED]

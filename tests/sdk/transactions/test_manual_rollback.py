@@ -14,17 +14,18 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.sdk import adapters
-from tests.sdk.adapters import Kit
-from tests.sdk.databases.test_adapters import WAIT_S, Running, bank_of, place  # noqa: F401 - fixtures
-from tests.sdk.databases.test_rolled_back_sends import AFTER, TAKE
+from tests.support.sdk import adapters, drivers
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import Kit, bank_of
+from tests.support.sdk.statements import AFTER, TAKE
+from tests.support.waiting import WAIT_S
 
 CONNECTION = "sqlalchemy-connection-"
 AUTOCOMMIT = "psycopg-autocommit"
 NAMES = [
-    *adapters.SQLITE,
+    *drivers.SQLITE,
     CONNECTION + "pysqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in (*adapters.POSTGRESQL, AUTOCOMMIT)),
+    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in (*drivers.POSTGRESQL, AUTOCOMMIT)),
     *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in ("pymysql", "aiomysql")),
 ]
 
@@ -62,7 +63,7 @@ async def awaiting(kit: Kit, tally: Any, goes_on: bool) -> None:
 
 
 @pytest.mark.parametrize("goes_on", [True, False])
-async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on: bool) -> None:  # noqa: F811 - fixtures
+async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on: bool) -> None:
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
         with pytest.raises(ConfigurationError, match=r"ended before its block|rollback\(\).* was not run"):
             await (awaiting(kit, tally, goes_on) if kit.is_async else asyncio.to_thread(blocking, kit, tally, goes_on))
@@ -77,7 +78,7 @@ async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on:
 
 @pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
 @pytest.mark.parametrize("guard", [True, False])
-async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch, guard):  # noqa: F811 - fixtures
+async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch, guard):
     """It drops its connection without a rollback."""
     monkeypatch.setattr(Kit, "client", partialmethod(Kit.client, guard=guard))
     monkeypatch.setattr(adapters, "roll_back", lambda session: session.invalidate())
@@ -87,10 +88,7 @@ async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch, gua
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_the_isolation_can_still_be_chosen_in_the_block(
-    request: pytest.FixtureRequest,
-    tmp_path: Path,
-    place: Broker,  # noqa: F811 - fixtures
-    autocommit: bool,
+    request: pytest.FixtureRequest, tmp_path: Path, place: Broker, autocommit: bool
 ) -> None:
     bank = bank_of(request, tmp_path, "psycopg")
     with Tally(place.url, group="bank-a", checker=bank.url()) as tally:

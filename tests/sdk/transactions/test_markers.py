@@ -22,13 +22,12 @@ from tallymq._produce import engine as _engine
 from tallymq._transactions import markers
 from tallymq.databases import schema
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.transactions.test_transactions import transactions, wait_decided
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask, balance
+from tests.support.sdk.statements import MARKERS
+from tests.support.sdk.transactions import transactions, wait_decided
 from tests.support.waiting import until, wait_for
-
-MARKERS = "SELECT txn_id, state FROM tallymq_txn"
 
 
 def mark(path: Path, *ids: str) -> None:

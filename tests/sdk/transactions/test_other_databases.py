@@ -15,7 +15,7 @@ import sqlalchemy.orm
 from tallymq import ConfigurationError, Tally, Unavailable
 from tallymq._base.records import RECORD_BYTES_MAX, outgoing
 from tallymq._db import lineage, steps, tables
-from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.adapter import adapter_of
 from tallymq._db.identity import Moved, identify, leads_to, only_in, stamp_of
 from tallymq._outbox import rows as outbox
 from tallymq._runtime import sending
@@ -23,21 +23,17 @@ from tallymq._transactions import home
 from tallymq.cli.exits import Exit
 from tallymq.doctor import examine
 from tallymq.proto import admin_pb2, messaging_pb2
-from tests.cli.conftest import bare  # noqa: F401 - a fixture
-from tests.sdk import adapters
-from tests.sdk.adapters import SUBTRACT
-from tests.sdk.databases.test_adapters import Running, kit  # noqa: F401 - a fixture
-from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
+from tests.support.sdk import adapters
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import SUBTRACT
+from tests.support.sdk.checks import ROLLED_BACK, SERVERS, decision_by, leave_in_doubt, run, sql
+from tests.support.sdk.transactions import received, transactions, wait_decided
 from tests.support.servers import PgBouncer, Postgres
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long
 
-COMMITTED, ROLLED_BACK = admin_pb2.TRANSACTION_STATE_COMMITTED, admin_pb2.TRANSACTION_STATE_ROLLED_BACK
-SERVERS = [
-    pytest.param("postgres", marks=pytest.mark.needs_postgres),
-    pytest.param("mariadb", marks=pytest.mark.needs_mariadb),
-]
+COMMITTED = admin_pb2.TRANSACTION_STATE_COMMITTED
 ELSEWHERE = r"another database or schema than database= \(or checker=\)"
 on_postgres = pytest.mark.parametrize("books", SERVERS[:1], indirect=True)
 
@@ -49,17 +45,6 @@ def books(request):
     return made
 
 
-def run(books, statements):
-    with contextlib.closing(books.connect()) as db:
-        adapter_of(db).own(db)
-        return drive(adapter_of(db), db, statements)
-
-
-def sql(*statements):
-    for each in statements:
-        yield steps.Statement(each)
-
-
 def stored(cluster, topic):
     with Tally(cluster.url) as tally:
         return tally.admin.describe_topic(topic).messages
@@ -69,22 +54,6 @@ def transfer(tally, books, topic, first=SUBTRACT):
     with contextlib.closing(books.connect()) as db, tally.transaction(db) as tx:
         db.cursor().execute(first)
         tx.publish(topic, b"")
-
-
-def leave_in_doubt(cluster, topic, books, *, commits):
-    """Do what a sender does that dies just before or just after COMMIT."""
-    with Tally(cluster.url, group=topic, checker=books.url()) as tally, contextlib.closing(books.connect()) as db:
-        tally.start()
-        work = tally._transactions.new(adapter_of(db), db)
-        work.outgoing.append(outgoing(topic, b""))
-        tally._drive(sending.store(work))
-        db.commit() if commits else db.rollback()
-
-
-def decision_by(cluster, topic, books):
-    with Tally(cluster.url, group=topic, checker=books.url()) as tally:
-        tally.start()
-        return wait_decided(cluster, topic).state
 
 
 def copy_stays_out(cluster, topic, original, copy):
@@ -116,7 +85,7 @@ def test_a_copy_of_a_file_does_not_roll_back_the_originals_commit(cluster, topic
     copy_stays_out(cluster, topic, adapters.sqlite_bank(path), adapters.sqlite_bank(copy))
 
 
-def test_a_renamed_file_decides_after_the_command_that_doctor_and_the_log_name(cluster, topic, path, bare, caplog):  # noqa: F811 - a fixture
+def test_a_renamed_file_decides_after_the_command_that_doctor_and_the_log_name(cluster, topic, path, bare, caplog):
     leave_in_doubt(cluster, topic, adapters.sqlite_bank(path), commits=False)
     url = adapters.sqlite_bank(shutil.move(path, f"{path}.renamed")).url()
     with Tally(cluster.url, group=topic, checker=url) as tally:
@@ -278,7 +247,7 @@ def trusted_identity(monkeypatch):
 
 @pytest.mark.sample(3)
 @pytest.mark.usefixtures("transfers", "trusted_identity")
-async def test_every_driver_follows_a_new_server_and_refuses_another_database(kit, cluster, path):  # noqa: F811 - a fixture
+async def test_every_driver_follows_a_new_server_and_refuses_another_database(kit, cluster, path):
     async with Running(kit.client(cluster.url, group="drivers", checker=kit.where), kit) as tally:
         await kit.transfer(tally)
         known = tally._expected.identity

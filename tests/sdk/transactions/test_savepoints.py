@@ -7,13 +7,16 @@ from contextlib import suppress
 
 from sqlalchemy import text
 
-from tests.sdk.adapters import SUBTRACT
-from tests.sdk.databases.test_adapters import WAIT_S, Running
-from tests.sdk.databases.test_slips import kit, only  # noqa: F401 - a fixture
+from tests.support.sdk.adapter_clients import Running, only
+from tests.support.sdk.adapters import SUBTRACT
+from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
+from tests.support.waiting import WAIT_S
+
+kit = kit_fixture(ALL_ADAPTERS)
 
 
 @only("sqlalchemy-asyncsession-psycopg")
-async def test_what_was_published_in_a_savepoint_goes_with_it(kit, place):  # noqa: F811 - a fixture
+async def test_what_was_published_in_a_savepoint_goes_with_it(kit, place):
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
         async with kit.sessions.begin() as session:
             await session.execute(text(SUBTRACT))

@@ -16,9 +16,9 @@ from tallymq._db.sources import Source
 from tallymq._runtime import runtime
 from tallymq._transactions.sessions import ANSWERS_AT_ONCE
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import Bank
-from tests.sdk.transactions.test_transactions import transactions
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.transactions import transactions
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
 pytestmark = pytest.mark.long

@@ -16,8 +16,8 @@ from tallymq._db.drivers.psycopg import PsycopgAdapter
 from tallymq._db.sources import source_of
 from tallymq._db.status import StatusChecker
 from tallymq.memory import Broker, SimulatedCrash
-from tests.sdk import adapters
-from tests.sdk.adapters import Bank, Kit
+from tests.support.sdk import adapters
+from tests.support.sdk.adapters import Bank, Kit
 from tests.support.servers import Postgres
 
 pytestmark = pytest.mark.needs_postgres

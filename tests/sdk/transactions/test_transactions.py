@@ -9,7 +9,6 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-import grpc
 import pytest
 
 from tallymq import (
@@ -19,61 +18,22 @@ from tallymq import (
     ConfigurationError,
     Decision,
     HalfMessage,
-    Message,
     Tally,
     UnknownTopic,
 )
-from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.conftest import Bank, ask, balance
+from tallymq.proto import admin_pb2
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import ask, balance
+from tests.support.sdk.transactions import received, transactions, wait_decided
 from tests.support.waiting import wait_for
 
 PRODUCER = Path(__file__).parents[1] / "producer_program.py"
 
 
 @pytest.fixture
-def lilei(bank: Bank) -> Path:
-    return bank("lilei")
-
-
-@pytest.fixture
 def tally(cluster: Cluster, lilei: Path) -> Iterator[Tally]:
     with Tally(cluster.url, group="bank-a", checker=f"sqlite:///{lilei}") as made:
         yield made
-
-
-@pytest.fixture
-def connection(lilei: Path) -> Iterator[sqlite3.Connection]:
-    made = sqlite3.connect(lilei, timeout=30)
-    yield made
-    made.close()
-
-
-def transactions(cluster: Cluster, topic: str) -> list[admin_pb2.Transaction]:
-    """Return the topic's transactions from the service, oldest first."""
-    with grpc.insecure_channel(cluster.nodes[0].client_address) as channel:
-        found = admin_pb2_grpc.AdminStub(channel).ListTransactions(
-            admin_pb2.ListTransactionsRequest(limit=1_000), timeout=30
-        )
-    return [each for each in found.transactions if each.topic == topic]
-
-
-def wait_decided(cluster: Cluster, topic: str) -> admin_pb2.Transaction:
-    def look() -> admin_pb2.Transaction | None:
-        found = transactions(cluster, topic)
-        return found[0] if found and found[0].state != admin_pb2.TRANSACTION_STATE_IN_DOUBT else None
-
-    return wait_for("a decision", look)
-
-
-def received(cluster: Cluster, topic: str, count: int) -> list[Message]:
-    """The first messages of the topic, as a consumer gets them."""
-    got: list[Message] = []
-    with Tally(cluster.url) as reader:
-        reader.consumer(topic, group="reader", concurrency=1)(got.append)
-        reader.start()
-        wait_for(f"{count} messages", lambda: len(got) >= count)
-    return got
 
 
 @pytest.mark.usefixtures("quick_marker_deletion")

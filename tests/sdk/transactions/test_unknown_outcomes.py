@@ -27,9 +27,9 @@ from tallymq import (
 from tallymq._produce.batcher import Frame
 from tallymq._produce.dispatch import Dispatcher
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.transactions.test_transactions import received, transactions, wait_decided
 from tests.support.nodes import Cluster
+from tests.support.sdk.banks import Bank, ask, balance
+from tests.support.sdk.transactions import received, transactions, wait_decided
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import DEADLINE_S, SHORT_PAUSE_S, wait_for
 

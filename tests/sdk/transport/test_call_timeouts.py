@@ -15,8 +15,10 @@ from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, Message, Tally, Unavailable
 from tallymq.memory import Broker
-from tests.sdk.conftest import balance
-from tests.sdk.databases.test_django import World, mariadb, postgres, project, world  # noqa: F401 - fixtures
+from tests.support.sdk.banks import balance
+from tests.support.sdk.django import DjangoBank
+
+pytestmark = pytest.mark.usefixtures("django_project")
 
 SHORT_S = 0.3
 LONG_S = 600.0
@@ -60,22 +62,22 @@ async def test_an_async_sessions_commit_takes_no_longer_than_its_messages_may(pa
     await engine.dispose()
 
 
-@pytest.mark.parametrize("world", ["default"], indirect=True)
-def test_django_and_sdk_blocks_commit_within_their_messages_timeout(world: World) -> None:  # noqa: F811 - fixtures
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_django_and_sdk_blocks_commit_within_their_messages_timeout(django_bank: DjangoBank) -> None:
     from tallymq.django import atomic, publish
 
-    with override_settings(TALLYMQ={**settings.TALLYMQ, "TIMEOUT_S": LONG_S}), world.place.unreachable():
+    with override_settings(TALLYMQ={**settings.TALLYMQ, "TIMEOUT_S": LONG_S}), django_bank.place.unreachable():
         with soon_unavailable(), atomic():
-            world.take()
+            django_bank.take()
             publish("transfers", b"", timeout_s=SHORT_S)
             publish("transfers", b"")
         with soon_unavailable(), transaction.atomic():
-            world.take()
+            django_bank.take()
             publish("transfers", b"", timeout_s=SHORT_S)
         with soon_unavailable():
             publish("transfers", b"", timeout_s=SHORT_S)
-        world.tally.close()
-    assert world.balance() == 1_000
+        django_bank.tally.close()
+    assert django_bank.balance() == 1_000
 
 
 def test_the_start_timeout_covers_the_session_and_the_consumers(path: Path) -> None:

@@ -15,10 +15,10 @@ from tallymq._transport.bearer import Bearer
 from tallymq._transport.channel import Channels, Unreachable
 from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.proto import messaging_pb2
+from tests.support.sdk.channels import KEY, SECRET
 from tests.support.waiting import until
 
-SECRET = "5ec2e7" * 10
-KEY, OTHER = f"TMQ{'A' * 16}:{SECRET}", f"TMQ{'B' * 16}:{SECRET}"
+OTHER = f"TMQ{'B' * 16}:{SECRET}"
 
 
 def token(**claims) -> str:

@@ -15,9 +15,9 @@ from tallymq.proto.refusals import Error
 from tallymq.service.controllers import access
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.grpc.status import abort
-from tests.sdk.transport.test_routes import Knowing, serving
 from tests.service.core.identity.support import Issuer, Users, jwks
-from tests.service.running import SECONDS, running
+from tests.support.sdk.fake_nodes import Knowing, serving
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 

@@ -10,8 +10,8 @@ import pytest
 from tallymq import Message, Tally
 from tallymq._base.records import queue_of_key
 from tallymq.proto import admin_pb2, admin_pb2_grpc
-from tests.sdk.conftest import Bank, balance
 from tests.support.nodes import CALL_S, Cluster
+from tests.support.sdk.banks import Bank, balance
 from tests.support.waiting import wait_for
 
 TOPIC = "spread"

@@ -15,11 +15,10 @@ import pytest
 from tallymq import AsyncTally, ConfigurationError, Decision, DeliveryPath, Tally, Unavailable
 from tallymq._transport import dial, fallback, keepalive, routes
 from tallymq._transport.channel import FORWARDING, Channels
-from tests.sdk.conftest import Bank, ask
-from tests.sdk.transport.test_networks import Advertising
-from tests.sdk.transport.test_routes import Knowing, serving
-from tests.service.running import running
 from tests.support.hidden import Hidden, hidden_cluster
+from tests.support.sdk.banks import Bank, ask
+from tests.support.sdk.fake_nodes import Advertising, Knowing, serving
+from tests.support.service.running import running
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until, wait_for
 

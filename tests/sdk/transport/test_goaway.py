@@ -3,8 +3,8 @@
 import pytest
 
 from tallymq import AsyncTally
-from tests.service.running import SECONDS, running
 from tests.support.nginx import grpc_proxy
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 

@@ -13,42 +13,10 @@ from tallymq._transport.access import ClusterAccess, LeaderOf
 from tallymq._transport.channel import MESSAGING, Channels
 from tallymq._transport.nodes import PerNode
 from tallymq.proto import messaging_pb2 as pb
-from tests.sdk.runtime.test_long_running import protocol_of
-from tests.sdk.transport.test_routes import Knowing, serving
+from tests.support.sdk.channels import protocol_of
+from tests.support.sdk.fake_nodes import NEVER_S, Knowing, Member, serving
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import DEADLINE_S, until
-
-NEVER_S = 3_600.0
-
-
-class Member(Knowing):
-    """A fake node that names `leader` for the one shard, and answers requests while `serves` is set."""
-
-    def __init__(self, addresses: dict[str, str]) -> None:
-        super().__init__({})
-        self.addresses = addresses
-        self.leader, self.term = "old", 1
-        self.serves = asyncio.Event()
-        self.requests: list[object] = []
-
-    async def Route(self, request, context):
-        self.asked += 1
-        return pb.RouteReply(
-            cluster="ours",
-            nodes=[pb.RouteNode(node=name, client_address=at) for name, at in self.addresses.items()],
-            shards=[pb.RouteShard(shard=0, leader=self.leader, term=self.term)],
-            topics=[pb.RouteTopic(topic="t", queue_shards=[0])],
-        )
-
-    async def Produce(self, requests, context):
-        async for request in requests:
-            await self.Acknowledge(request, context)
-            yield pb.ProduceReply(correlation=request.correlation, publish=pb.PublishReply(batches=[{}]))
-
-    async def Acknowledge(self, request, context):
-        self.requests.append(request)
-        await self.serves.wait()
-        return pb.LeaseReply()
 
 
 @dataclass

@@ -20,8 +20,8 @@ from tallymq.exceptions import (
     error_of_refusal,
 )
 from tallymq.proto import messaging_pb2
-from tests.service.running import SECONDS, Running, running
 from tests.support.nginx import grpc_proxy
+from tests.support.service.running import SECONDS, Running, running
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until
 

@@ -22,12 +22,12 @@ from tallymq._transport.dial import Resolver, connect_first, split_address
 from tallymq._transport.keepalive import Keepalive
 from tallymq._transport.routes import Routes
 from tallymq.proto import messaging_pb2
-from tests.sdk.conftest import Bank
-from tests.sdk.produce.test_concurrency import in_forked_child
-from tests.sdk.runtime.test_long_running import protocol_of
-from tests.sdk.transport.test_routes import Knowing, serving
-from tests.service.running import running
 from tests.support.ports import free_port
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.channels import protocol_of
+from tests.support.sdk.fake_nodes import Advertising, Knowing, serving
+from tests.support.sdk.processes import in_forked_child
+from tests.support.service.running import running
 from tests.support.tcp_proxy import TcpProxy, serve_name
 from tests.support.waiting import until
 
@@ -148,22 +148,6 @@ async def test_half_closing_fails_when_a_full_connection_is_lost(channels: Chann
             protocol_of(channel).abort()
             await asyncio.wait([ending], timeout=20)
             assert isinstance(ending.exception(), BROKEN)
-
-
-class Advertising(Knowing):
-    """A cluster whose nodes advertise these addresses. The last node leads the shard of the topic "t"."""
-
-    def __init__(self, *addresses: str) -> None:
-        super().__init__({})
-        self.addresses = addresses
-
-    async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
-        nodes = [messaging_pb2.RouteNode(node=f"node-{n}", client_address=at) for n, at in enumerate(self.addresses)]
-        return messaging_pb2.RouteReply(
-            nodes=nodes,
-            shards=[messaging_pb2.RouteShard(shard=0, leader=nodes[-1].node, term=1)],
-            topics=[messaging_pb2.RouteTopic(topic="t", queue_shards=[0])],
-        )
 
 
 @pytest.mark.parametrize("advertised", ["127.0.0.1:9", "0.0.0.0:9", "[::]:9"])

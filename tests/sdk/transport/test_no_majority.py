@@ -9,10 +9,10 @@ import pytest
 
 from tallymq import AsyncTally, DeliveryPath, OutcomeUnknown, TallyError, Unavailable
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
-from tests.sdk.conftest import Bank
-from tests.sdk.outbox.test_outage import give_the_relay_lock_to_another, runtime_of, spend
-from tests.service.running import batch, bodies, error_info
 from tests.support.nodes import Cluster, Node
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.outbox import give_the_relay_lock_to_another, runtime_of, timed_spend
+from tests.support.service.running import batch, bodies, error_info
 from tests.support.waiting import until
 from tests.workloads.publishing import browse_all
 
@@ -86,7 +86,7 @@ async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox
     # Another client holds the relay lease, so this one cannot detect the outage by shipping.
     give_the_relay_lock_to_another(path)
     async with AsyncTally(three.url, **options, fallback_after_s=1.0) as tally:
-        assert await spend(tally, path, TOPIC) is DeliveryPath.SERVICE
+        assert await timed_spend(tally, path, TOPIC) is DeliveryPath.SERVICE
         gone = [node for node in three.nodes if node is not left]
         for node in gone:
             node.kill()
@@ -95,7 +95,7 @@ async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox
         engine = runtime_of(tally).engine
         tried = set()
         for _ in range(5):
-            assert await spend(tally, path, TOPIC) is DeliveryPath.OUTBOX
+            assert await timed_spend(tally, path, TOPIC) is DeliveryPath.OUTBOX
             tried.add(engine.frames_sent)
             asked = engine.routes._requests._count
             await until(lambda asked=asked: engine.routes._requests._count > asked + 1)
@@ -103,7 +103,7 @@ async def test_without_a_majority_transactions_wait_once_and_go_on_by_the_outbox
         gone[0].start()
         await asyncio.to_thread(gone[0].wait_ready)
         async with asyncio.timeout(SOON_S):
-            while await spend(tally, path, TOPIC) is not DeliveryPath.SERVICE:
+            while await timed_spend(tally, path, TOPIC) is not DeliveryPath.SERVICE:
                 pass
 
 

@@ -29,12 +29,12 @@ from tallymq import (
 from tallymq._runtime.runtime import Runtime
 from tallymq._transport.channel import ADMIN
 from tallymq.proto import admin_pb2
-from tests.sdk.conftest import Bank, ask, balance
-from tests.sdk.consume.test_consuming import all_acknowledged
-from tests.sdk.transactions.test_transactions import received
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
+from tests.support.sdk.banks import Bank, ask, balance
+from tests.support.sdk.consuming import all_acknowledged
+from tests.support.sdk.transactions import received
 from tests.support.waiting import wait_for
 
 

@@ -4,11 +4,10 @@ import asyncio
 import gc
 import random
 import weakref
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager, closing
+from collections.abc import AsyncIterator, Callable
+from contextlib import closing
 from pathlib import Path
 
-import grpc
 import pytest
 
 from tallymq import AsyncTally, TallyError, Unavailable
@@ -21,44 +20,13 @@ from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import UNKNOWN_TOPIC_LOOKUPS, Routes
 from tallymq._transport.routing import tables
 from tallymq.memory import Broker
-from tallymq.proto import admin_pb2, messaging_pb2, messaging_pb2_grpc
-from tests.sdk.conftest import Bank
-from tests.service.running import Running, running
+from tallymq.proto import admin_pb2, messaging_pb2
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
+from tests.support.sdk.banks import Bank
+from tests.support.sdk.fake_nodes import Knowing, serving
+from tests.support.service.running import Running, running
 from tests.support.waiting import until
-
-
-class Knowing(messaging_pb2_grpc.MessagingServicer):
-    """A fake node that reports the given shard leaders, and counts route queries."""
-
-    def __init__(self, leaders: Mapping[int, str], cluster: str = "", address: str = "127.0.0.1:9") -> None:
-        self.leaders = leaders
-        self.cluster = cluster
-        self.address = address
-        self.asked = 0
-        self.topics: list[str] = []
-        """The topics of the last query."""
-
-    async def Route(self, request: messaging_pb2.RouteRequest, context: object) -> messaging_pb2.RouteReply:
-        self.asked += 1
-        self.topics = list(request.topics)
-        return messaging_pb2.RouteReply(
-            cluster=self.cluster,
-            shards=[messaging_pb2.RouteShard(shard=shard, leader=name, term=1) for shard, name in self.leaders.items()],
-            # Two, since a client ignores the address that a single node advertises.
-            nodes=[messaging_pb2.RouteNode(node=name, client_address=self.address) for name in ("node-2", "node-3")],
-        )
-
-
-@asynccontextmanager
-async def serving(node: Knowing) -> AsyncIterator[str]:
-    server = grpc.aio.server()
-    messaging_pb2_grpc.add_MessagingServicer_to_server(node, server)
-    port = server.add_insecure_port("127.0.0.1:0")
-    await server.start()
-    yield f"127.0.0.1:{port}"
-    await server.stop(None)
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 from tallymq import AsyncTally
 from tallymq._consume import credit
 from tallymq.exceptions import BatchTooLarge
-from tests.service.running import SECONDS, running
 from tests.support.nginx import grpc_proxy
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.needs_nginx

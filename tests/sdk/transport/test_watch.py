@@ -9,8 +9,7 @@ from tallymq import AsyncTally
 from tallymq._transport import leaders, watch
 from tallymq.exceptions import Refused
 from tallymq.proto import messaging_pb2 as pb
-from tests.sdk.transport.test_leaders import NEVER_S, Member
-from tests.sdk.transport.test_routes import serving
+from tests.support.sdk.fake_nodes import NEVER_S, Member, serving
 from tests.support.waiting import DEADLINE_S, until
 
 

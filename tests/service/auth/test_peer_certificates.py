@@ -11,20 +11,10 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.settings import TlsFiles
-from tests.service.server.test_program import Program, assert_one_sentence, refused
 from tests.support.certificates import Authority
 from tests.support.ports import free_ports
+from tests.support.service.program import Program, assert_one_sentence, refused
 from tests.support.waiting import wait_for
-
-
-@pytest.fixture(scope="module")
-def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("certificates"))
-
-
-@pytest.fixture(scope="module")
-def stranger(tmp_path_factory: pytest.TempPathFactory) -> Authority:
-    return Authority(tmp_path_factory.mktemp("strangers"))
 
 
 def arguments(node: str, ports: list[int], files: TlsFiles) -> list[str]:

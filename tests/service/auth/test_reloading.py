@@ -11,7 +11,6 @@ from cryptography import x509
 from structlog.testing import capture_logs
 
 from tallymq import AsyncTally, Tls
-from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tallymq.raftlog.settings import TlsFiles
 from tallymq.raftlog.transport.tls import accepting_context, dialling_context
 from tallymq.service.auth import reloading
@@ -20,9 +19,10 @@ from tallymq.service.auth.reloading import FileGroup, Reloader
 from tallymq.service.config.loading import load
 from tests.raftlog.node import linked as peers
 from tests.service.gateway.linked import as_peer, as_server, linked
-from tests.service.observability.test_alerts import holding, shown
-from tests.service.running import SECONDS, running
 from tests.support.certificates import Authority
+from tests.support.service.metrics import holding, shown
+from tests.support.service.running import running
+from tests.support.service.tls import route
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
@@ -51,13 +51,6 @@ async def presented(port, client):
     serial = int(writer.get_extra_info("peercert")["serialNumber"], 16)
     writer.transport.abort()
     return serial
-
-
-async def route(address, client):
-    """Call Route on a new connection."""
-    credentials = grpc.ssl_channel_credentials(*(at.read_bytes() for at in (client.ca, client.key, client.certificate)))
-    async with grpc.aio.secure_channel(str(address), credentials, [("grpc.use_local_subchannel_pool", 1)]) as channel:
-        return await messaging_pb2_grpc.MessagingStub(channel).Route(messaging_pb2.RouteRequest(), timeout=SECONDS)
 
 
 async def test_a_change_is_loaded_once_it_has_settled_or_on_request(tmp_path):

@@ -18,16 +18,10 @@ from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
 from tallymq.txn.queries.revocations import Revocation, revocations_of
 from tests.raftlog.node import linked as peers
-from tests.service.auth.test_reloading import route
 from tests.service.gateway.linked import as_peer, as_server, linked
-from tests.service.running import error_info, running
+from tests.support.service.running import error_info, running
+from tests.support.service.tls import HOUR_AGO_MS, der_of, route
 from tests.support.waiting import until
-
-HOUR_AGO_MS = int(time.time() * 1_000) - 3_600_000
-
-
-def der_of(files):
-    return x509.load_pem_x509_certificate(files.certificate.read_bytes()).public_bytes(Encoding.DER)
 
 
 def operation(number, text):

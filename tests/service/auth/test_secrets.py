@@ -15,9 +15,9 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
-from tests.service.running import SECONDS, batch
-from tests.service.server.test_program import ENVIRONMENT, Program, refused
 from tests.support.certificates import Authority
+from tests.support.service.program import ENVIRONMENT, Program, refused
+from tests.support.service.running import SECONDS, batch
 from tests.support.waiting import wait_for
 
 M = messaging_pb2

@@ -9,9 +9,9 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.raftlog.membership import initial_configuration
-from tests.service.core.admin.test_operations import NAMES, add, of_three, refused
-from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority
+from tests.support.service.membership import NAMES, add, of_three, refused
+from tests.support.service.running import SECONDS, error_info, running
 
 A = admin_pb2
 

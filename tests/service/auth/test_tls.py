@@ -11,8 +11,8 @@ from cryptography import x509
 
 from tallymq.proto import messaging_pb2, messaging_pb2_grpc
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX
-from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.certificates import Authority
+from tests.support.service.running import SECONDS, batch, bodies, error_info, running
 
 M = messaging_pb2
 

@@ -12,11 +12,11 @@ from tallymq.raftlog.transport.tls import check_own
 from tallymq.service.auth.revocation import Revocations
 from tallymq.service.core.errors import Refused
 from tallymq.txn.queries.revocations import Revocation
-from tests.service.auth.test_revocation import HOUR_AGO_MS, der_of
-from tests.service.bootstrapped import MEMBERS, settle
 from tests.service.gateway.linked import as_peer, as_server
-from tests.service.running import running
 from tests.support.certificates import Authority
+from tests.support.service.bootstrapped import MEMBERS, settle
+from tests.support.service.running import running
+from tests.support.service.tls import HOUR_AGO_MS, der_of
 from tests.support.waiting import until
 
 

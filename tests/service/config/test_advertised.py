@@ -8,7 +8,7 @@ from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.config.addresses import wildcard_warnings
 from tallymq.txn.model.commands import PutNode
 from tallymq.txn.queries import lookup
-from tests.service.running import SECONDS, running
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 

@@ -14,9 +14,9 @@ from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.service.controllers import balancing
 from tallymq.service.controllers.balancing import transfer_target
 from tallymq.txn.model import commands
-from tests.service.bootstrapped import HOUR_MS, begin
-from tests.service.running import Running
 from tests.support.nodes import Cluster
+from tests.support.service.bootstrapped import HOUR_MS, begin
+from tests.support.service.running import Running
 
 
 @pytest.mark.parametrize(

@@ -21,8 +21,8 @@ from tallymq.txn.model.answers import GroupPosition
 from tallymq.txn.model.commands import CompactDeadLetters, DiscardDeadLetters, DropDeadLetters, Publish, TrimQueue
 from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
-from tests.service.bootstrapped import MEMBERS
-from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
+from tests.support.service.bootstrapped import MEMBERS
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.waiting import until
 
 A, M = admin_pb2, messaging_pb2

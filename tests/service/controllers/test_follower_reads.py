@@ -11,10 +11,10 @@ from tallymq.service.core.admin.groups.handlers import find_group
 from tallymq.service.core.queries import watching
 from tallymq.txn.model.commands import Decide, Decision, PutGroup
 from tallymq.txn.queries import lookup
-from tests.service.core.transactions.test_checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction
-from tests.service.peers.test_remote_shards import answer, answers, asked
-from tests.service.running import SECONDS, Running, error_info
 from tests.support.other_node import OtherNode
+from tests.support.service.checks import COMMITTED, IN_DOUBT, id_of, prepare, transaction
+from tests.support.service.remote_shards import answer, answers, asked
+from tests.support.service.running import SECONDS, Running, error_info
 from tests.support.waiting import until
 
 

@@ -7,33 +7,14 @@ import pytest
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.lag import queue_lag
 from tallymq.service.core.admin.groups import group_lags
-from tests.service.running import SECONDS, Running, batch, bodies
-
-TOPIC = "transfers"
+from tests.support.service.consuming import TOPIC, fetch_as_group
+from tests.support.service.metrics import shown_lags
+from tests.support.service.running import SECONDS, Running, batch, bodies
 
 
 async def publish(node: Running, *texts: str) -> None:
     request = messaging_pb2.PublishRequest(batches=[batch(TOPIC, bodies(*texts), 0, 1)])
     await node.messaging.Publish(request, timeout=SECONDS)
-
-
-async def fetch(node: Running, group: str, records_max: int) -> None:
-    """Fetch and acknowledge up to `records_max` messages."""
-    request = messaging_pb2.FetchRequest(consumer_group=group, topic=TOPIC, consumer=1, records_max=records_max)
-    found = (await node.messaging.Fetch(request, timeout=SECONDS)).deliveries
-    leases = [
-        messaging_pb2.LeasedRange(
-            topic=TOPIC, queue=each.queue, lease=each.lease, first_offset=each.first_offset, count=each.count
-        )
-        for each in found
-    ]
-    await node.messaging.Acknowledge(messaging_pb2.AcknowledgeRequest(consumer_group=group, ranges=leases))
-
-
-async def shown(node: Running) -> list[tuple[str, int]]:
-    lags = node.node.parts.monitors.group_lags
-    await lags.refresh()
-    return [(lag.group, lag.messages) for lag in lags.shown]
 
 
 async def test_the_metadata_leader_reports_lagging_groups_worst_first(
@@ -42,18 +23,18 @@ async def test_the_metadata_leader_reports_lagging_groups_worst_first(
     await instant.create_topic(TOPIC, 1)
     await publish(instant, "a", "b", "c")
     for group, done in (("done", 3), ("slow", 2), ("slower", 1)):
-        await fetch(instant, group, done)
-    assert sorted(await shown(instant)) == [("slow", 1), ("slower", 2)]
+        await fetch_as_group(instant, group, done)
+    assert sorted(await shown_lags(instant)) == [("slow", 1), ("slower", 2)]
     report = (await instant.admin.GetNode(admin_pb2.GetNodeRequest(), timeout=SECONDS)).report
     told = [(lag.group, lag.topic, lag.messages) for lag in report.group_lags]
     assert sorted(told) == [("slow", TOPIC, 1), ("slower", TOPIC, 2)]
     monkeypatch.setattr(group_lags, "SHOWN_MAX", 1)
-    assert await shown(instant) == [("slower", 2)]
+    assert await shown_lags(instant) == [("slower", 2)]
     instant.host.lead(0, "node-2")
-    assert await shown(instant) == []
+    assert await shown_lags(instant) == []
     instant.host.lead(0, "node-1")
     await instant.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
-    assert await shown(instant) == []
+    assert await shown_lags(instant) == []
 
 
 async def test_messages_that_were_finished_after_a_slow_one_are_no_lag(instant: Running) -> None:
@@ -61,7 +42,7 @@ async def test_messages_that_were_finished_after_a_slow_one_are_no_lag(instant: 
     await publish(instant, "slow", "done", "done", "new")
     request = messaging_pb2.FetchRequest(consumer_group="workers", topic=TOPIC, consumer=2, records_max=1)
     await instant.messaging.Fetch(request, timeout=SECONDS)
-    await fetch(instant, "workers", 2)
-    assert await shown(instant) == [("workers", 2)]
+    await fetch_as_group(instant, "workers", 2)
+    assert await shown_lags(instant) == [("workers", 2)]
     group = (await instant.admin.GetGroup(admin_pb2.GetGroupRequest(name="workers"), timeout=SECONDS)).group
     assert (group.lags[0].messages, queue_lag(group.queues[0])) == (2, 2)

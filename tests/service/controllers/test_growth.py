@@ -17,7 +17,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CreateTopic, DeleteGroup, Lease
 from tallymq.txn.model.types import MetadataChanged
 from tallymq.txn.queries import lookup
-from tests.service.running import SECONDS, Running, batch, bodies
+from tests.support.service.running import SECONDS, Running, batch, bodies
 from tests.support.waiting import until
 
 OTHERS = 20

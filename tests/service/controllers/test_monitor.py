@@ -5,8 +5,8 @@ from tallymq.proto import messaging_pb2 as messaging
 from tallymq.service.controllers import node_load
 from tallymq.service.controllers.monitor import disk_full_ms
 from tallymq.service.core.admin.cluster.monitoring import SAMPLES_MAX, Sample
-from tests.service.core.transactions.test_checks import id_of, prepare
-from tests.service.running import batch, bodies
+from tests.support.service.checks import id_of, prepare
+from tests.support.service.running import batch, bodies
 
 
 async def test_history_and_flows_count_what_was_stored_acknowledged_and_failed(instant):

@@ -22,7 +22,8 @@ from tallymq.txn.model import commands
 from tallymq.txn.model.types import NodeStage, OperationStage
 from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import join_request, signing_request
-from tests.service.bootstrapped import (
+from tests.support.certificates import Authority
+from tests.support.service.bootstrapped import (
     HOUR_MS,
     MEMBERS,
     TOKEN,
@@ -36,8 +37,7 @@ from tests.service.bootstrapped import (
     view,
     voters,
 )
-from tests.service.running import SECONDS, Running, error_info, running
-from tests.support.certificates import Authority
+from tests.support.service.running import SECONDS, Running, error_info, running
 
 pytestmark = pytest.mark.long
 

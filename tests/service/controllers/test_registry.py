@@ -13,8 +13,8 @@ from tallymq.service.config.loading import load
 from tallymq.service.controllers import registry as registry_module
 from tallymq.txn.model import commands
 from tallymq.txn.queries import lookup
-from tests.service.bootstrapped import MEMBERS, until, view
-from tests.service.running import SECONDS, Running, running
+from tests.support.service.bootstrapped import MEMBERS, until, view
+from tests.support.service.running import SECONDS, Running, running
 
 
 async def test_bootstrap_members_are_registered_with_their_addresses(first: Running) -> None:

@@ -15,30 +15,9 @@ from tallymq.service.core.errors import Refused
 from tallymq.txn.model.commands import Acknowledge, Lease, LeasedRange, PutGroup, TrimQueue
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import APPLY_COST_MAX
-from tests.service.running import Running, batch, bodies, running
+from tests.support.service.retention import SECONDS, TOPIC, first_offset, made, publish
+from tests.support.service.running import Running, batch, bodies, running
 from tests.support.waiting import until
-
-SECONDS = 30.0
-TOPIC = "transfers"
-
-
-async def made(node: Running, **settings: int) -> None:
-    request = admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=1, settings=admin_pb2.TopicSettings(**settings))
-    await node.admin.CreateTopic(request, timeout=SECONDS)
-    await node.messaging.Route(messaging_pb2.RouteRequest(topics=[TOPIC]), timeout=SECONDS)
-
-
-async def publish(node: Running, text: str) -> None:
-    request = messaging_pb2.PublishRequest(batches=[batch(TOPIC, bodies(text), 0, 1)])
-    await node.messaging.Publish(request, timeout=SECONDS)
-
-
-def first_offset(node: Running) -> int:
-    for shard in node.host.shards.values():
-        info = lookup.queue(shard.view, TOPIC, 0)
-        if info is not None:
-            return info.first_offset
-    return -1
 
 
 async def test_a_queue_keeps_about_as_many_bytes_as_its_topic_says(tmp_path: Path) -> None:

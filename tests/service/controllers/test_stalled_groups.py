@@ -5,9 +5,8 @@ from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.refusals import Error
 from tallymq.service.core.errors import Refused
 from tallymq.txn.queries import lookup
-from tests.service.core.transactions.test_check_times import Clock
-from tests.service.core.transactions.test_checks import Producer, prepare
-from tests.service.running import batch, bodies
+from tests.support.service.checks import Clock, Producer, prepare
+from tests.support.service.running import batch, bodies
 from tests.support.waiting import until
 
 

@@ -5,9 +5,8 @@ from tallymq.proto import messaging_pb2 as messaging
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.service.controllers.blocked_keys import BLOCKED_MS_MIN
 from tallymq.service.controllers.stalled_replicas import STALLED_MS_MIN
-from tests.service.core.transactions.test_check_times import Clock
-from tests.service.core.transactions.test_checks import id_of
-from tests.service.running import batch
+from tests.support.service.checks import Clock, id_of
+from tests.support.service.running import batch
 
 
 async def report(node):

@@ -20,7 +20,7 @@ from tallymq.txn.model.commands import (
 )
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.queries import lookup
-from tests.service.running import Running
+from tests.support.service.running import Running
 from tests.support.waiting import until
 
 GROUP = "bank-b"

@@ -8,8 +8,7 @@ import pytest
 from tallymq.proto.broker_logic.broadcast import ReadOptions
 from tallymq.proto.broker_logic.filters import Filter
 from tallymq.proto.broker_logic.handler_conflicts import Handler
-from tallymq.proto.broker_logic.model import ConsumerOptions, EncodedBatch, Frame, HalfFrame, Handle, SessionOptions
-from tallymq.proto.messaging_pb2 import Record, RecordBatch
+from tallymq.proto.broker_logic.model import Frame, HalfFrame, Handle, SessionOptions
 from tallymq.proto.refusals import Error
 from tallymq.service.config.loading import load
 from tallymq.service.core.access.authorizer import Action, Authorizer, Principal, Resource
@@ -19,12 +18,12 @@ from tallymq.service.observability.metrics import Metrics
 from tallymq.service.server.node import now_ms
 from tallymq.service.server.wiring import Parts
 from tallymq.txn.model.commands import Decision, FenceSource, LeasedRange
-from tests.service.running import SECONDS
 from tests.support.instant_host import InstantHost
 from tests.support.operations import BY_NAME, ByName, admin_of
+from tests.support.service.broker import OPTIONS, QueueSink, batches
+from tests.support.service.running import SECONDS
 
 ALICE = Principal("alice")
-OPTIONS = ConsumerOptions("readers", "orders", consumer=1)
 
 
 @pytest.fixture
@@ -36,26 +35,6 @@ async def broker():
     await parts.components.start()
     yield parts.broker
     await parts.components.stop()
-
-
-def batches(body):
-    record = Record(body=body)
-    return [EncodedBatch("orders", RecordBatch(records=[record]).SerializeToString(), [record.ByteSize()])]
-
-
-class QueueSink:
-    def __init__(self):
-        self.queue = asyncio.Queue()
-
-    def put(self, deliveries):
-        for each in deliveries:
-            self.queue.put_nowait(each)
-
-    def unwritten(self):
-        return []
-
-    def blocked_s(self):
-        return None
 
 
 async def test_a_front_publishes_commits_answers_checks_and_consumes_without_grpc(broker):

@@ -16,9 +16,9 @@ from tallymq.txn.model.commands import Command, RecordChecks
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import View
 from tallymq.txn.queries import cross_shard
-from tests.service.core.transactions.test_checks import prepare
-from tests.service.running import Running
 from tests.support.other_node import OtherNode
+from tests.support.service.checks import prepare
+from tests.support.service.running import Running
 from tests.support.waiting import until
 
 

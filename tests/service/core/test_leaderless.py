@@ -22,9 +22,10 @@ from tallymq.service.core.alarm import RETRY_MS
 from tallymq.service.observability import logs
 from tallymq.service.server.announcements import waiting_line
 from tallymq.txn.model.commands import DeleteTopic
-from tests.service.controllers.test_group_lags import fetch, shown
-from tests.service.peers.test_remote_shards import AWAY, MEMBERS, NAMES
-from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
+from tests.support.service.consuming import fetch_as_group
+from tests.support.service.metrics import shown_lags
+from tests.support.service.remote_shards import AWAY, MEMBERS, NAMES
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info, running
 
 TOPIC = "transfers"
 
@@ -47,7 +48,7 @@ async def test_topics_groups_and_transactions_are_shown_despite_a_leaderless_sha
     queue = next(queue for queue, shard in enumerate(made.queue_shards) if shard != AWAY)
     batches = [batch(TOPIC, bodies("a", "b"), queue, 3)]
     await lacking.messaging.Publish(messaging_pb2.PublishRequest(batches=batches), timeout=SECONDS)
-    await fetch(lacking, "bank-b", 1)
+    await fetch_as_group(lacking, "bank-b", 1)
     identity = messaging_pb2.FrameIdentity(instance=7, sequence=1)
     request = messaging_pb2.PrepareRequest(identity=identity, producer_group="bank-a", batches=batches)
     await lacking.messaging.Prepare(request, timeout=SECONDS)
@@ -64,7 +65,7 @@ async def test_topics_groups_and_transactions_are_shown_despite_a_leaderless_sha
         assert (len(listed.transactions), listed.in_doubt_total, list(listed.missing_shards)) == (2, 2, [AWAY])
     monkeypatch.setattr(logs, "THROTTLE_MS", 0)
     with capture_logs() as said:
-        assert await shown(lacking) == [("bank-b", 1)]
+        assert await shown_lags(lacking) == [("bank-b", 1)]
     assert "group lags are incomplete" in [line["event"] for line in said]
 
 

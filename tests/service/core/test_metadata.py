@@ -12,7 +12,7 @@ from tallymq.proto import admin_pb2
 from tallymq.raftlog import errors
 from tallymq.txn.model.commands import CreateTopic, PutGroup
 from tallymq.txn.queries import lookup
-from tests.service.running import SECONDS, Running, error_info
+from tests.support.service.running import SECONDS, Running, error_info
 from tests.support.waiting import until
 
 A = admin_pb2

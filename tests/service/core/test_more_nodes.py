@@ -21,8 +21,8 @@ from tallymq.txn.model.types import STATE_MACHINE_VERSION, NodeStage, OperationS
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import cross_shard, lookup
 from tests.service.bad_admin_requests import join_request, signing_request
-from tests.service.bootstrapped import begin, connect, stage_of, until, view
-from tests.service.running import SECONDS, Running, error_info, running
+from tests.support.service.bootstrapped import begin, connect, stage_of, until, view
+from tests.support.service.running import SECONDS, Running, error_info, running
 
 NAMES = tuple(f"node-{number}" for number in range(1, 8))
 MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)

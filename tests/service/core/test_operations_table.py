@@ -44,8 +44,8 @@ from tallymq.txn.model.access import AccessKey, Grant
 from tallymq.txn.model.commands import LeasedRange, UpdateGroup
 from tallymq.txn.model.mirror import Mirror
 from tallymq.txn.model.types import GroupOptions
-from tests.service.core.transactions.test_checks import id_of, prepare
 from tests.support.operations import BY_NAME, ROWS, admin_of
+from tests.support.service.checks import id_of, prepare
 
 SERVICE = Path(__file__).parents[3] / "service"
 ARGUMENTS = {

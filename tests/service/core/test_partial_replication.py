@@ -20,10 +20,10 @@ from tallymq.txn.model import commands
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, NodeStage, OperationStage
 from tallymq.txn.queries import lookup
 from tests.service.bad_admin_requests import join_request, signing_request
-from tests.service.bootstrapped import HOUR_MS, add, begin, connect, join, stage_of, until, view
-from tests.service.peers.test_remote_shards import answers, asked
-from tests.service.running import SECONDS, Running, error_info, running
 from tests.support.other_node import OtherNode
+from tests.support.service.bootstrapped import HOUR_MS, add, begin, connect, join, stage_of, until, view
+from tests.support.service.remote_shards import answers, asked
+from tests.support.service.running import SECONDS, Running, error_info, running
 
 NAMES = ("node-1", "node-2", "node-3", "node-4")
 MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)

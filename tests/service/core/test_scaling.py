@@ -11,8 +11,8 @@ from tallymq.service.controllers.balancing import relay_target
 from tallymq.service.controllers.placement import joined_members
 from tallymq.service.core.shares.time_slices import answer_of
 from tallymq.txn.queries import lookup
-from tests.service.bootstrapped import connect, until, view
-from tests.service.running import error_info, running
+from tests.support.service.bootstrapped import connect, until, view
+from tests.support.service.running import error_info, running
 
 NAMES = [f"node-{number}" for number in range(1, 6)]
 MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)

@@ -16,12 +16,9 @@ from tallymq.txn.model.mirror import Mirror
 from tallymq.txn.model.types import MACHINE_VERSION_12, Identity
 from tallymq.txn.model.webhook import NO_SECRET, Webhook
 from tallymq.txn.queries.cross_shard import recorded_version
-from tests.service.core.access.test_access import ROOT, grants, open_node, secured  # noqa: F401
-from tests.service.core.audit.test_recording import flushed
-from tests.service.core.test_broker import batches
+from tests.support.service.access import ROOT, flushed, grants
+from tests.support.service.broker import batches
 from tests.support.waiting import until
-
-# ruff: noqa: F811 - the imported fixtures
 
 
 async def test_a_caller_cannot_claim_the_identities_that_others_will_get(secured):

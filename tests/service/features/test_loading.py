@@ -18,7 +18,7 @@ from tallymq.service.features.interface import Feature
 from tallymq.txn.model.commands import OpenMqttSession, PutMirror
 from tallymq.txn.model.mirror import Mirror
 from tallymq.txn.mqtt import layout
-from tests.service.running import SECONDS, batch, bodies, running
+from tests.support.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import until
 
 PACKAGE = "tallymq.service.features."

@@ -13,8 +13,8 @@ import pytest
 
 from tallymq.service.fronts.grpc import server as grpc_server
 from tallymq.service.fronts.grpc.accepting import CALLS_AHEAD, make_server
-from tests.service.running import SECONDS, running
 from tests.support.loop_iterations import most_in_one_iteration
+from tests.support.service.running import SECONDS, running
 
 # Drop calls that arrive before the server requests them, so that the test can tell them from pre-requested ones.
 NONE_WAITS = ("grpc.server_max_unrequested_time_in_server", 0)

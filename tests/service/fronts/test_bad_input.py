@@ -28,7 +28,7 @@ from tests.service.bad_requests import (
     varint,
 )
 from tests.service.bad_streams import STREAMS
-from tests.service.running import Running, batch, bodies, error_info
+from tests.support.service.running import Running, batch, bodies, error_info
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

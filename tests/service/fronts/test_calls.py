@@ -13,7 +13,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.grpc.calls import Calls
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.grpc.status import abort
-from tests.service.running import Running, error_info
+from tests.support.service.running import Running, error_info
 
 
 @pytest.mark.parametrize(

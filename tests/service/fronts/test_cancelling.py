@@ -11,8 +11,8 @@ from tallymq.service.core import leaderless
 from tallymq.txn.model import commands
 from tallymq.txn.model.types import OperationStage
 from tallymq.txn.queries import lookup
-from tests.service.bootstrapped import HOUR_MS, TOKEN, add, begin, connect, join, stage_of, until, view, voters
-from tests.service.running import Running
+from tests.support.service.bootstrapped import HOUR_MS, TOKEN, add, begin, connect, join, stage_of, until, view, voters
+from tests.support.service.running import Running
 
 
 async def test_a_node_that_joined_is_taken_out_again_when_the_operation_is_cancelled(first: Running) -> None:

@@ -13,7 +13,7 @@ from tallymq.proto.broker_logic.validation import DECISIONS_MAX, RECORDS_MAX
 from tallymq.service.fronts.grpc import fields
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, REQUEST_BYTES_MAX, WAITING_REQUEST_BYTES_MAX
 from tests.service.bad_requests import field
-from tests.service.running import Running, error_info
+from tests.support.service.running import Running, error_info
 
 M = messaging_pb2
 UNKNOWN = b"\x78\x01"

@@ -6,7 +6,7 @@ import pytest
 
 from tallymq.proto import broker_pb2, messaging_pb2
 from tests.service.core.simple.calls import failure, message, prepare
-from tests.service.running import SECONDS, running
+from tests.support.service.running import SECONDS, running
 
 
 @pytest.fixture

@@ -20,9 +20,9 @@ from tallymq.service.core.shares.time_slices import ITERATION_BYTES_MAX, Pace
 from tallymq.service.core.transactions import sessions
 from tallymq.service.fronts.grpc import calls, fields
 from tests.service.bad_requests import field
-from tests.service.core.consume.test_bounds import Deaf
-from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.checks import CHECK, session_of
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info, running
+from tests.support.service.streams import Deaf
 from tests.support.waiting import until
 
 M = messaging_pb2

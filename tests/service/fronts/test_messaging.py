@@ -9,7 +9,8 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog import errors
-from tests.service.running import SECONDS, Running, batch, bodies, error_info
+from tests.support.service.consuming import visible
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info
 
 M = messaging_pb2
 
@@ -29,11 +30,6 @@ async def prepare(node: Running, *texts: str, sequence: int = 1) -> messaging_pb
         )
     )
     return reply.batches[0]
-
-
-async def visible(node: Running) -> list[str]:
-    reply = await node.admin.Browse(admin_pb2.BrowseRequest(topic="transfers", records_max=1_000))
-    return [record.body.decode() for delivery in reply.deliveries for record in delivery.records.records]
 
 
 async def test_a_publish_is_visible_and_keeps_its_bytes(node: Running) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from tallymq.proto import admin_pb2, broker_pb2, messaging_pb2
 from tests.service.core.simple.calls import message, prepare, receive, send
-from tests.service.running import SECONDS, running
+from tests.support.service.running import SECONDS, running
 
 MARK = "MARK"
 CASES = {

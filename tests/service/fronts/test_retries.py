@@ -22,7 +22,7 @@ from tallymq.service.fronts.http.api import ROUTES
 from tallymq.service.fronts.rocketmq.status import status_of
 from tests.service.fronts.http.client import Http, http_node
 from tests.service.fronts.rocketmq import support as rocketmq
-from tests.service.running import SECONDS, batch, bodies, error_info
+from tests.support.service.running import SECONDS, batch, bodies, error_info
 from tests.support.tables import for_each
 
 READS = ("Get", "List", "Browse", "Find", "Scan", "Read", "Route", "Checks", "Trace", "Watch")

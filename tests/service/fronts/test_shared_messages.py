@@ -12,11 +12,10 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tallymq.txn.model.access import AccessKey
-from tests.service.core.access.test_access import ROOT, Secured, grants
-from tests.service.core.consume.test_consuming import Subscriber, publish, texts_of
-from tests.service.fronts.test_messaging import visible
 from tests.service.gateway.linked import as_peer, linked
-from tests.service.running import SECONDS, Running, batch, bodies, running
+from tests.support.service.access import ROOT, Secured, grants
+from tests.support.service.consuming import Subscriber, publish, texts_of, visible
+from tests.support.service.running import SECONDS, Running, batch, bodies, running
 
 M = messaging_pb2
 

@@ -16,10 +16,10 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.gateway.admission import Admission, GatewayRejected
 from tallymq.service.gateway.link import PLAIN_METHOD, SERVICE
 from tests.service.gateway.linked import as_peer, as_server, linked, unstarted
-from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority
 from tests.support.operations import admin_of
 from tests.support.secure import Certificates, channel_of_loop
+from tests.support.service.running import SECONDS, error_info, running
 from tests.support.waiting import until
 
 

@@ -5,14 +5,14 @@ import pytest
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2_grpc
 from tallymq.proto import messaging_pb2 as pb
 from tests.compatibility.releases import export
-from tests.conftest import FIRST_RELEASE
-from tests.service.running import SECONDS, batch, bodies
 from tests.support.gateways import create_gateway, running_gateways
 from tests.support.machine import machine
 from tests.support.nodes import Cluster, Node
 from tests.support.operating import TOPIC, Operated, operating
 from tests.support.ports import free_port_before
+from tests.support.releases import FIRST_RELEASE
 from tests.support.secure import channel_of_loop
+from tests.support.service.running import SECONDS, batch, bodies
 from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.long

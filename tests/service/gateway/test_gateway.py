@@ -13,8 +13,8 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.server import gateway as gateway_module
 from tests.service.fronts.http.client import Http
 from tests.service.gateway.linked import linked, unstarted
-from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.ports import free_port
+from tests.support.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import until
 

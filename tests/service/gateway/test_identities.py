@@ -9,8 +9,8 @@ from tallymq.service.gateway.admission import ClientRules
 from tallymq.service.gateway.identities import accepted
 from tests.service.core.identity.support import Users
 from tests.service.gateway.linked import as_peer, linked
-from tests.service.running import SECONDS, error_info, running
 from tests.support.certificates import Authority
+from tests.support.service.running import SECONDS, error_info, running
 
 
 async def route(through, key):

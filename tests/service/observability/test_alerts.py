@@ -16,49 +16,13 @@ from tallymq.relay.metrics import METRICS as RELAY_METRICS
 from tallymq.sagas.metrics import METRICS as SAGA_METRICS
 from tallymq.service.features.webhooks import metrics as webhook_metrics
 from tallymq.sink.metrics import METRICS as SINK_METRICS
-from tests.service.core.transactions.test_check_times import DAY_MS, Clock
-from tests.service.core.transactions.test_checks import Producer, prepare
-from tests.service.core.transactions.test_cross_shard import Transaction, commit, handle
-from tests.service.running import Running, batch, bodies
+from tests.support.service.checks import DAY_MS, Clock, Producer, prepare
+from tests.support.service.cross_shard import Transaction, commit, handle
+from tests.support.service.metrics import RULES, holding, rules, shown
+from tests.support.service.running import Running, batch, bodies
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
-
-RULES = Path(__file__).resolve().parents[3] / "packaging/prometheus/tallymq.rules.yaml"
-RULE = re.compile(r"- alert: (\w+)\n +expr: (.+(?:\n {10}.+)*)\n(?: +for: \w+\n)?"
-                  r" +labels:\n +severity: (?:page|ticket)\n"
-                  r" +annotations:\n +summary: \".+\"\n +description: >-\n")  # fmt: skip
-HIGHEST = re.compile(r"max by \(job, (?:shard|instance|group, topic|mirror, topic)\) \((\w+)\) > (\d+)")
-NOBODY = re.compile(r"max by \(job, shard\) \((\w+)\) == 0")
-
-
-def rules() -> dict[str, str]:
-    """Return each alert's expression. Raise ValueError for a rule that is not in the usual format."""
-    text = RULES.read_text(encoding="utf-8")
-    found = dict(RULE.findall(text))
-    if len(found) != text.count("- alert:"):
-        raise ValueError("an alert lacks a part")
-    return found
-
-
-def shown(node: Running) -> dict[str, list[float]]:
-    """The values of each metric of a node, one for each set of labels."""
-    found: dict[str, list[float]] = {}
-    for family in text_string_to_metric_families(node.node._metrics.page().decode()):
-        for sample in family.samples:
-            found.setdefault(sample.name, []).append(sample.value)
-    return found
-
-
-def holding(node: Running) -> set[str]:
-    """Return the alerts on values (not on rates) that would fire now if this were the only node."""
-    values, held = shown(node), set()
-    for name, expression in rules().items():
-        if highest := HIGHEST.fullmatch(expression):
-            held |= {name} if max(values.get(highest[1], [0.0])) > int(highest[2]) else set()
-        elif nobody := NOBODY.fullmatch(expression):
-            held |= {name} if min(values[nobody[1]]) == 0 else set()
-    return held
 
 
 @pytest.mark.soak

@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from tallymq.proto import messaging_pb2
-from tests.service.running import batch, bodies
+from tests.support.service.running import batch, bodies
 
 pytestmark = pytest.mark.needs_promtool
 

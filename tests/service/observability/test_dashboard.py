@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.service.observability.test_metrics_page import told
+from tests.support.service.metrics import documented_metrics
 
 pytestmark = pytest.mark.needs_promtool
 
@@ -17,7 +17,7 @@ DASHBOARD = Path(__file__).resolve().parents[3] / "packaging/grafana/tallymq.jso
 def test_every_query_parses_and_treats_its_metrics_by_their_type(tmp_path):
     panels = json.loads(DASHBOARD.read_text(encoding="utf-8"))["panels"]
     queries = [target["expr"] for panel in panels for target in panel.get("targets", ())]
-    kinds = {name.strip("`"): kind for name, kind, *_ in told()}
+    kinds = {name.strip("`"): kind for name, kind, *_ in documented_metrics()}
     for query in queries:
         for in_rate, name, selector in re.findall(r'(rate\()?(tallymq_\w+)(\{job="\$job")?', query):
             assert kinds[name.removesuffix("_bucket")] in (("counter", "histogram") if in_rate else ("gauge",)), query

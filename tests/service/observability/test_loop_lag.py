@@ -6,8 +6,8 @@ import re
 from tallymq.service.observability.loop_lag import PAUSE_S, LoopLag
 from tallymq.service.observability.metrics import Metrics
 from tests.hotpath.loop import VirtualLoop
-from tests.service.bootstrapped import until
-from tests.service.running import running
+from tests.support.service.bootstrapped import until
+from tests.support.service.running import running
 
 
 def lags(busy_s: float, starved_s: float) -> list[tuple[float, float]]:

@@ -7,16 +7,8 @@ from pathlib import Path
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.service.running import running
-
-PAGE = Path(__file__).resolve().parents[3] / "docs/metrics.md"
-
-
-def told() -> list[list[str]]:
-    """Return the page's rows: name, type, unit, labels, meaning and action."""
-    lines = PAGE.read_text(encoding="utf-8").splitlines()
-    rows = [line for line in lines if line.startswith("| `")]
-    return [[cell.strip() for cell in line.strip("|").split("|")] for line in rows]
+from tests.support.service.metrics import documented_metrics
+from tests.support.service.running import running
 
 
 async def test_the_page_about_the_metrics_has_each_that_a_node_shows(tmp_path: Path) -> None:
@@ -29,12 +21,12 @@ async def test_the_page_about_the_metrics_has_each_that_a_node_shows(tmp_path: P
         if not name.endswith("_created"):
             labels = {label for sample in family.samples for label in sample.labels} - {"le"}
             shown[name] = (family.type, family.documentation, labels)
-    rows = {name.strip("`"): row for name, *row in told()}
+    rows = {name.strip("`"): row for name, *row in documented_metrics()}
     values = {sample.name: sample.value for each in text_string_to_metric_families(text) for sample in each.samples}
     for old, (replacement,) in [(name, row) for name, row in rows.items() if len(row) == 1]:
         assert (shown[old][0], values[old]) == ("gauge", values[replacement.strip("`")]), old
     assert sorted(rows) == sorted(shown)
-    assert len(rows) == len(told()), "one is there twice"
+    assert len(rows) == len(documented_metrics()), "one is there twice"
     for name, (kind, documentation, labels) in shown.items():
         if len(rows[name]) == 1:
             continue

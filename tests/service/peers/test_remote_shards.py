@@ -28,17 +28,14 @@ from tallymq.txn.model.commands import EnsureQueue, PutGroup, RaiseVersion
 from tallymq.txn.model.types import MACHINE_VERSION_12
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.transactions import Listed
-from tests.service.core.transactions.test_checks import Producer, prepare
-from tests.service.running import SECONDS, Running, error_info, running
 from tests.support.other_node import OtherNode
+from tests.support.service.checks import Producer, prepare
+from tests.support.service.remote_shards import AWAY, MEMBERS, NAMES, answer, answers, asked
+from tests.support.service.running import SECONDS, Running, error_info, running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
 
-NAMES = ("node-1", "node-2", "node-3", "node-4")
-MEMBERS = ",".join(f"{name}=127.0.0.1:7{name[-1]}71/127.0.0.1:7{name[-1]}70" for name in NAMES)
-AWAY = 3
-"""The shard without a local replica."""
 GROUP = PutGroup("bank-b", 3, 30_000, 1_000, 2_000)
 RECORDS = 16_384
 """The maximum number of records in a batch."""
@@ -55,30 +52,6 @@ async def spread(tmp_path: Path) -> AsyncIterator[Running]:
 
 def leads(*led: tuple[int, int]) -> relay_pb2.Relay:
     return relay_pb2.Relay(leads=relay_pb2.Leads(led=[relay_pb2.Led(shard=shard, term=term) for shard, term in led]))
-
-
-async def answer(other: OtherNode, shard: int, question: str, arguments: object = ()) -> relay_pb2.QueryReply:
-    """Return this node's answer to a peer's query."""
-    query = relay_pb2.Query(query=7, shard=shard, question=question, arguments=msgspec.json.encode(arguments))
-    other.says(relay_pb2.Relay(query=query))
-    while True:
-        said = await other.hears()
-        if said.WhichOneof("what") == "query_reply":
-            assert said.query_reply.query == 7
-            return said.query_reply
-
-
-async def asked(other: OtherNode, question: str) -> relay_pb2.Query:
-    """Return the next query of this name. Other queries stay unanswered."""
-    async with asyncio.timeout(SECONDS):
-        while (said := await other.hears()).query.question != question:
-            pass
-    return said.query
-
-
-def answers(other: OtherNode, query: relay_pb2.Query, answer: object) -> None:
-    reply = relay_pb2.QueryReply(query=query.query, answer=msgspec.json.encode(answer))
-    other.says(relay_pb2.Relay(query_reply=reply))
 
 
 def test_the_later_term_wins_and_a_disconnected_node_leads_nothing() -> None:

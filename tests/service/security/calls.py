@@ -10,8 +10,8 @@ from urllib.parse import quote, urlencode
 import grpc
 from google.protobuf.message_factory import GetMessageClass
 
-from tests.service.running import SECONDS, error_info
 from tests.service.security.rows import BODY, RPCS
+from tests.support.service.running import SECONDS, error_info
 
 QUIET_S = 0.2
 """How long a stream on which nothing is due stays open."""

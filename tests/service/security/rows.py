@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tallymq.proto import messaging_pb2
 from tallymq.service.fronts.http.api import ROUTES
-from tests.service.running import batch, bodies
+from tests.support.service.running import batch, bodies
 
 BODY = "canary-body-7f3a91"
 PROTOS = Path(__file__).parents[3] / "proto"

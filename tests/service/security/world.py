@@ -9,11 +9,11 @@ from tallymq.proto import FORWARD_KEY, FORWARD_TO_LEADER, messaging_pb2
 from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.service.core.simple.tokens import Tokens
 from tests.service.core.identity.support import Issuer, jwks
-from tests.service.running import error_info
 from tests.service.security import calls
 from tests.service.security.rows import BODY, KEY, ROWS, Names, messages, routes_of
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
+from tests.support.service.running import error_info
 from tests.support.waiting import wait_for
 
 FORWARDED = ((FORWARD_KEY, FORWARD_TO_LEADER),)

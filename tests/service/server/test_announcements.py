@@ -11,10 +11,10 @@ import pytest
 from tallymq.service.config.loading import load
 from tallymq.service.server.announcements import ready_line
 from tallymq.service.server.node import Node as ServiceNode
-from tests.service.running import SECONDS
-from tests.service.server.test_program import ENVIRONMENT, program
 from tests.support.certificates import Authority
 from tests.support.nodes import Cluster, Node
+from tests.support.service.program import ENVIRONMENT, program
+from tests.support.service.running import SECONDS
 from tests.support.waiting import wait_for
 
 

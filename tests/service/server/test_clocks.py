@@ -9,8 +9,8 @@ import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.txn.model.commands import Expire, RecordChecks
-from tests.service.core.transactions.test_checks import COMMITTED, Producer, id_of, prepare, wait_for_state
-from tests.service.running import SECONDS, Running, batch, bodies, running
+from tests.support.service.checks import COMMITTED, Producer, id_of, prepare, wait_for_state
+from tests.support.service.running import SECONDS, Running, batch, bodies, running
 from tests.support.waiting import until
 
 M = messaging_pb2

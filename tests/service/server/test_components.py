@@ -9,8 +9,8 @@ import pytest
 from tallymq.service.controllers.registry import Registry
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.server.components import Components, Step, in_background
-from tests.service.running import running
 from tests.support.ports import free_port
+from tests.support.service.running import running
 from tests.support.waiting import until
 
 

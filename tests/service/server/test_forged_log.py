@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.service.running import SECONDS
-from tests.service.server.test_program import program
+from tests.support.service.program import program
+from tests.support.service.running import SECONDS
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 SETTINGS, PING, GOAWAY = 4, 6, 7

@@ -13,10 +13,10 @@ import grpc
 import pytest
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
-from tests.service.running import batch, bodies, error_info
 from tests.support.filesystem import LoopFileSystem
 from tests.support.nodes import Cluster, Node
 from tests.support.ports import free_port
+from tests.support.service.running import batch, bodies, error_info
 from tests.support.waiting import wait_for
 from tests.workloads.publishing import browse_all
 

@@ -15,7 +15,7 @@ from h2.events import ConnectionTerminated, PingAckReceived
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tallymq.service.bootstrap.calls import _channel
 from tallymq.service.fronts.grpc.server import GRPC_OPTIONS
-from tests.service.running import SECONDS, running
+from tests.support.service.running import SECONDS, running
 
 ROOT = Path(__file__).resolve().parents[3]
 PING_INTERVAL = "grpc.http2.min_ping_interval_without_data_ms"

@@ -17,9 +17,9 @@ from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb
 from tallymq.raftlog.storage import system_calls
 from tallymq.raftlog.storage.disk import RealDisk
 from tallymq.service import entry
-from tests.service.running import SECONDS, batch, bodies
-from tests.service.server.test_program import ENVIRONMENT
 from tests.support.ports import free_port
+from tests.support.service.program import ENVIRONMENT
+from tests.support.service.running import SECONDS, batch, bodies
 
 
 @contextmanager

@@ -12,9 +12,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.service.server.test_supervisor import one_of_two
 from tests.support.machine import SECONDS, machine, typed
 from tests.support.ports import free_port_before
+from tests.support.service.program import one_of_two
 from tests.support.waiting import until, wait_for
 
 pytestmark = pytest.mark.long

@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import signal
 import socket
 import subprocess
 import sys
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
-from typing import IO, Any
 
 import grpc
 import pytest
@@ -24,67 +19,11 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
-from tests.service.running import SECONDS, batch, bodies
-from tests.support.ports import free_port, free_ports
+from tests.support.ports import free_ports
+from tests.support.service.program import ENVIRONMENT, Program, assert_one_sentence, program, refused
+from tests.support.service.running import SECONDS, batch, bodies
 
 pytestmark = pytest.mark.long
-
-ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith("TALLYMQ_")}
-
-
-class Program:
-    """A running `tallymqd`."""
-
-    def __init__(self, folder: Path, *arguments: str, errors: IO[Any] | int = subprocess.PIPE) -> None:
-        self.metrics_port = free_port()
-        command = [sys.executable, "-m", "tallymq.service", "--data", str(folder / "data")]
-        command += ["--listen", "127.0.0.1:0", "--listen-metrics", f"127.0.0.1:{self.metrics_port}"]
-        command += ["--set", "free_bytes_min=0", *arguments]
-        self.process = subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=errors, text=True, env=ENVIRONMENT, cwd=folder
-        )
-        self.line = self.process.stdout.readline()
-        # A node whose peers are missing still serves, and says which ones it is waiting for.
-        found = re.search(r"is ready on (\S+)\. Type next: tallymq|runs on (\S+) and waits: ", self.line)
-        assert found, self.line + (self.process.stderr.read() if self.process.stderr else "")
-        self.address = found[1] or found[2]
-
-    def page(self, path: str) -> tuple[int, str]:
-        try:
-            with urllib.request.urlopen(f"http://127.0.0.1:{self.metrics_port}{path}", timeout=SECONDS) as reply:
-                return reply.status, reply.read().decode()
-        except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
-
-
-@contextmanager
-def program(folder: Path, *arguments: str, errors: IO[Any] | int = subprocess.PIPE) -> Iterator[Program]:
-    running = Program(folder, *arguments, errors=errors)
-    try:
-        yield running
-    finally:
-        running.process.kill()
-        running.process.wait()
-        running.process.stdout.close()
-        if running.process.stderr is not None:
-            running.process.stderr.close()
-
-
-def refused(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """Run a program that cannot start."""
-    command = [sys.executable, "-m", "tallymq.service", *arguments]
-    return subprocess.run(
-        command, capture_output=True, text=True, env=ENVIRONMENT, cwd=folder, timeout=SECONDS, check=False
-    )
-
-
-def assert_one_sentence(ended: subprocess.CompletedProcess[str], code: int, what: str) -> None:
-    sentences = [line for line in ended.stderr.splitlines() if line.startswith("tallymqd: ")]
-    assert ended.returncode == code, ended.stderr
-    assert len(sentences) == 1, ended.stderr
-    assert what in sentences[0]
-    assert "Traceback" not in ended.stderr
-    assert ended.stdout == ""
 
 
 def test_what_was_stored_is_there_after_a_drain_and_after_a_kill(tmp_path: Path) -> None:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tallymq.raftlog.settings import Member
-from tests.service.running import running
 from tests.support.instant_host import InstantHost
+from tests.support.service.running import running
 
 
 async def test_a_bootstrap_member_of_a_grown_cluster_learns_the_leaders(
@@ -26,6 +26,6 @@ async def test_a_bootstrap_member_of_a_grown_cluster_learns_the_leaders(
         asyncio.get_running_loop().call_soon(lambda: is_heard.append(bool(host.listener.peer_message.subscribers)))
         return host
 
-    monkeypatch.setattr("tests.service.running.InstantHost", grown)
+    monkeypatch.setattr("tests.support.service.running.InstantHost", grown)
     async with running(tmp_path, instant=True):
         assert is_heard == [True]

@@ -13,30 +13,20 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.parser import text_string_to_metric_families
 
 from tallymq.service.config.loading import load
-from tallymq.service.config.settings import Address, ServerSettings
+from tallymq.service.config.settings import Address
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.observability.logs import LogMerger
 from tallymq.service.server import supervisor
 from tallymq.service.server.aggregation import PageAggregator
-from tallymq.service.server.local_cluster import nodes_of, prepare
+from tallymq.service.server.local_cluster import nodes_of
 from tallymq.service.server.program import FAILURE
 from tallymq.service.server.supervisor import NodeProcess, RestartBackoff, supervise
 from tests.hotpath.loop import VirtualLoop
-from tests.service.running import SECONDS
 from tests.support.ports import free_port, free_port_before
+from tests.support.service.program import of_two, one_of_two
+from tests.support.service.running import SECONDS
 from tests.support.waiting import until
-
-
-def of_two(folder: Path, **more: str) -> ServerSettings:
-    port = free_port_before(1, 2, 3, 100, 101, 103)
-    options = {"listen": port, "listen_peers": port + 1, "listen_metrics": port + 2}
-    options = {key: f"127.0.0.1:{value}" for key, value in options.items()}
-    return load(None, {}, {"data": str(folder), "processes": "2", "free_bytes_min": "0", **options, **more})
-
-
-def one_of_two(folder: Path, said: io.StringIO) -> NodeProcess:
-    return NodeProcess(prepare(of_two(folder))[0], LogMerger(said))
 
 
 @pytest.mark.parametrize("key", ["listen_peers", "listen_mqtt"])

@@ -5,9 +5,6 @@ from copy import deepcopy
 import pytest
 
 from tallymq.raftlog.storage.epoch_file import EPOCH_MAX
-from tallymq.txn.epochs.begin import begin
-from tallymq.txn.epochs.nodes import Survivor
-from tallymq.txn.epochs.shard import StoppedShard
 from tallymq.txn.metadata import layout
 from tallymq.txn.model.commands import (
     BeginReset,
@@ -16,7 +13,6 @@ from tallymq.txn.model.commands import (
     ForgetGroups,
     OpenMqttSession,
     PutLayout,
-    PutNode,
     RaiseVersion,
     SaveMqttSession,
     StepTime,
@@ -25,14 +21,12 @@ from tallymq.txn.model.layout import AddedShard, Layout
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.types import Inherited, NodeStage, QueueTarget, Reset
 from tallymq.txn.queries import cross_shard, lookup, resets
-from tallymq.txn.queries.epoch import epoch_state, inherited_total
+from tallymq.txn.queries.epoch import inherited_total
 from tallymq.txn.queries.revocations import revocations
 from tests.scenarios.language import VERBS, Words
-from tests.support.reference_counts import count_all
+from tests.support.txn.commands import EPOCH, SURVIVOR, begin_epoch
 from tests.support.view import Shard
 
-EPOCH = 9_000_000
-SURVIVOR = Survivor(PutNode("n1", "n1:7070", "n1", 7071, ""), 2)
 TOPIC = "create-topic pay shards=0,1"
 COORDINATE, COMMIT = "coordinate 1:7 pay/0*1 to=1.2.0", "decide 3.0 1:7 commit=0"
 TAKE_PART, RESOLVE = "take-part 1:8 pay/1*2 of=0.1:7", "resolve 2.0 of=0.1:7 commit"
@@ -49,16 +43,6 @@ def shard_after(*lines):
     for line in lines:
         assert not isinstance(do(shard, line), Rejection), line
     return shard
-
-
-def begin_epoch(*shards, survivor=SURVIVOR, epoch=EPOCH):
-    stopped = [StoppedShard(n, one.view, one.view.fold, one.index, one.now_ms, epoch) for n, one in enumerate(shards)]
-    repairs = begin(stopped, survivor)
-    for shard in shards:
-        shard.index, shard.now_ms = epoch_state(shard.view).base_index, epoch
-        assert count_all(shard.view) == shard.view.range(b"B", b"C", 100)
-        assert inherited_total(shard.view) == lookup.in_doubt_total(shard.view)
-    return repairs
 
 
 def rejection(shard, line):

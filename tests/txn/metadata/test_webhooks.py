@@ -5,8 +5,8 @@ from tallymq.txn.model.commands import CreateWebhook, DeleteWebhook, DisableWebh
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import Done, Rejection
 from tallymq.txn.model.webhook import NO_SECRET, Webhook, WebhookSecret
+from tests.support.txn.commands import EPOCH, begin_epoch
 from tests.support.view import Shard
-from tests.txn.epochs.test_begin import EPOCH, begin_epoch
 
 
 def create(name="g", topic="t", concurrency=1, digest=b"1"):

@@ -16,7 +16,6 @@ from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.proto.broker_logic.model import Frame, HalfFrame, Handle, SessionOptions, encode_id
 from tallymq.proto.broker_logic.validation import NAME_BYTES_MAX
 from tallymq.proto.refusals import Error
-from tallymq.service.controllers import access as controller
 from tallymq.service.core.access import revocation
 from tallymq.service.core.access.authorizer import CLUSTER, SYSTEM, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.access.policy import Policy
@@ -26,64 +25,23 @@ from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.simple.model import Message
 from tallymq.service.server.node import now_ms
-from tallymq.txn.model.access import AccessKey, AuthMode, Grant, UserState
+from tallymq.txn.model.access import AccessKey, AuthMode, UserState
 from tallymq.txn.model.commands import RaiseVersion, UpdateGroup
 from tallymq.txn.model.types import GroupOptions
-from tests.service.bootstrapped import add, join
-from tests.service.core.test_broker import OPTIONS, QueueSink, batches
-from tests.service.running import SECONDS, running
-from tests.support.operations import admin_of
+from tests.support.service.access import ANONYMOUS, ROOT, grants, new_key
+from tests.support.service.bootstrapped import add, join
+from tests.support.service.broker import OPTIONS, QueueSink, batches
+from tests.support.service.running import SECONDS
 from tests.support.waiting import until
 
-ANONYMOUS, ROOT = Principal(), Principal("root")
 PRODUCER = ("publish topic orders", "decide producer_group shop")
 CONSUMER = ("consume topic orders", "consume consumer_group readers")
-
-
-def grants(*texts):
-    return tuple(Grant(*text.split()) for text in texts)
-
-
-def new_key():
-    key_id, secret = generate_key()
-    return AccessKey(key_id, digest_of(secret))
 
 
 @contextmanager
 def fails(name):
     with pytest.raises(Refused, match=f"^{name}:") as caught:
         yield caught
-
-
-class Secured:
-    def __init__(self, node):
-        self.node, self.parts = node, node.node.parts
-        self.broker, self.core = self.parts.broker, self.parts.core
-        self.admin, self.access = admin_of(self.broker), admin_of(self.broker).access
-
-    async def enable(self, mode=AuthMode.ENFORCING):
-        await self.access.set_auth_mode(ANONYMOUS, mode, "root", new_key())
-
-    async def user(self, name, *texts):
-        await self.access.create_user(ROOT, name, key := new_key())
-        if texts:
-            await self.access.add_grants(ROOT, name, grants(*texts))
-        return Principal(name, credential=key.id)
-
-
-@pytest.fixture
-async def open_node(tmp_path, monkeypatch):
-    monkeypatch.setattr(revocation, "RECHECK_S", 0.01)
-    monkeypatch.setattr(controller, "CHECK_S", 0.01)
-    async with running(tmp_path, instant=True, orphan_after_ms="0", shards="2") as node:
-        await node.create_topic("orders", 1)
-        yield Secured(node)
-
-
-@pytest.fixture
-async def secured(open_node):
-    await open_node.enable()
-    return open_node
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import pytest
 from tallymq.proto import admin_pb2
 from tallymq.txn.model.commands import DeleteGroup, DropGroup, PutGroup
 from tallymq.txn.queries import lookup
-from tests.service.controllers.test_retention import first_offset, made, publish
-from tests.service.running import SECONDS, running
+from tests.support.service.retention import first_offset, made, publish
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 

@@ -22,8 +22,8 @@ from tallymq.txn.model.commands import Command, DropGroup, EnsureQueue, PutGroup
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED
 from tallymq.txn.queries import cross_shard, lookup
-from tests.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.operations import admin_of
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 
 A, M = admin_pb2, messaging_pb2

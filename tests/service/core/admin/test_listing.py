@@ -13,8 +13,8 @@ from tallymq.service.core.queries import transaction_queries
 from tallymq.txn.messages.check_schedule import UNANSWERED_MAX
 from tallymq.txn.model import keys
 from tallymq.txn.model.commands import CheckSent, Decide, Decision, RecordChecks
-from tests.service.core.transactions.test_checks import COMMITTED, IN_DOUBT, ROLLED_BACK, id_of, prepare
-from tests.service.running import SECONDS, Running
+from tests.support.service.checks import COMMITTED, IN_DOUBT, ROLLED_BACK, id_of, prepare
+from tests.support.service.running import SECONDS, Running
 
 A = admin_pb2
 RECORDS = 200

@@ -11,8 +11,8 @@ from cryptography import x509
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2
 from tallymq.raftlog.errors import DiskFull
 from tallymq.service.server.node import now_ms
-from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.certificates import Authority
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info, running
 
 A = admin_pb2
 M = messaging_pb2

@@ -6,7 +6,7 @@ import pytest
 
 from tallymq import AsyncTally
 from tallymq.proto import admin_pb2
-from tests.service.running import SECONDS, running
+from tests.support.service.running import SECONDS, running
 
 
 async def shards_of(node, name):

@@ -16,7 +16,7 @@ from tallymq.service.fronts.native.subscription import SubscribeStream
 from tallymq.txn.model.commands import Command, CreateTopic, PutGroup
 from tallymq.txn.model.outcomes import Result
 from tallymq.txn.queries import lookup
-from tests.service.running import SECONDS, Running, batch, bodies, error_info
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 
 M = messaging_pb2

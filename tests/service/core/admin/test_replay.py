@@ -4,13 +4,13 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from tallymq.proto import FORWARD_KEY, admin_pb2
+from tallymq.proto import FORWARD_KEY, admin_pb2, messaging_pb2
 from tallymq.proto.broker_logic import group_options, search
 from tallymq.service.controllers import group_expiry
 from tallymq.service.core.consume import presence
 from tallymq.txn.queries import lookup
-from tests.service.core.consume.test_consuming import M, Subscriber, publish
-from tests.service.running import SECONDS, error_info
+from tests.support.service.consuming import Subscriber, publish
+from tests.support.service.running import SECONDS, error_info
 from tests.support.waiting import until
 
 A, GROUP, TOPIC = admin_pb2, "bank-b", "transfers"
@@ -61,7 +61,9 @@ async def test_nothing_new_is_used_while_a_node_is_outdated(instant, monkeypatch
     monkeypatch.setattr(instant.node.parts.cluster, "members_without_version", lambda *_: {"node-2"})
     await instant.create_topic(queue_count=1)
     await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
-    fetch = M.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, start_at=M.START_AT_TIME, start_at_time_ms=1)
+    fetch = messaging_pb2.FetchRequest(
+        consumer_group=GROUP, topic=TOPIC, consumer=1, start_at=messaging_pb2.START_AT_TIME, start_at_time_ms=1
+    )
     reset = A.ResetGroupRequest(group=GROUP, topic=TOPIC, to=A.RESET_TO_LATEST)
     for call in (update(instant, paused=True), instant.admin.ResetGroup(reset), instant.messaging.Fetch(fetch)):
         with pytest.raises(grpc.aio.AioRpcError) as refused:
@@ -82,8 +84,12 @@ async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
     for name, metadata in (("subscribed", ()), ("forwarded", FORWARDED)):
         # Neither gives credit.
         streams[name] = instant.messaging.Subscribe(metadata=metadata)
-        await streams[name].write(M.SubscribeRequest(start={"consumer_group": name, "topic": TOPIC, "consumer": 1}))
-    poll = instant.messaging.Fetch(M.FetchRequest(consumer_group="polling", topic=TOPIC, consumer=1, wait_ms=60_000))
+        await streams[name].write(
+            messaging_pb2.SubscribeRequest(start={"consumer_group": name, "topic": TOPIC, "consumer": 1})
+        )
+    poll = instant.messaging.Fetch(
+        messaging_pb2.FetchRequest(consumer_group="polling", topic=TOPIC, consumer=1, wait_ms=60_000)
+    )
 
     def groups():
         return {each.name for each in lookup.group_records(parts.cluster.metadata.view, "", 9) if each.info}
@@ -104,7 +110,7 @@ async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
 async def test_a_filter_is_stored_only_once_every_node_can_compile_it(instant, monkeypatch, where):
     await instant.create_topic(queue_count=1)
     await instant.admin.PutGroup(A.PutGroupRequest(name=GROUP), timeout=SECONDS)
-    fetch = M.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, where=where)
+    fetch = messaging_pb2.FetchRequest(consumer_group=GROUP, topic=TOPIC, consumer=1, where=where)
     with monkeypatch.context() as patch:
         patch.setattr(instant.node.parts.cluster, "members_without_version", lambda _, v: {"old"} if v > 12 else set())
         for call in (update(instant, topic=TOPIC, where=where), instant.messaging.Fetch(fetch)):

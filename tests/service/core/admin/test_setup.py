@@ -3,7 +3,7 @@
 import json
 
 from tallymq.service.core.access.authorizer import Principal
-from tests.service.running import running
+from tests.support.service.running import running
 
 
 async def test_only_those_who_may_add_nodes_see_the_settings(tmp_path, made):

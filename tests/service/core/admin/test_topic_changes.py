@@ -14,8 +14,8 @@ from tallymq.service.core.consume.unsent import Unsent
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions
 from tests.service.core.simple.calls import ack, commit, failure, keyed, message, prepare, receive, receive_all, send
-from tests.service.running import SECONDS, batch, bodies, running
 from tests.support.operations import admin_of
+from tests.support.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import until
 
 

@@ -29,7 +29,7 @@ from tallymq.txn.model.commands import (
 from tallymq.txn.model.outcomes import Decided, DecisionOutcome, Prepared, Result
 from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
-from tests.service.running import SECONDS, Running, batch, bodies, error_info
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.view import SortedView
 from tests.support.waiting import until
 

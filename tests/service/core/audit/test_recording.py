@@ -15,31 +15,20 @@ from tallymq.service.core.admin.access import audit as listing
 from tallymq.service.core.admin.access.audit import AuditFilter
 from tallymq.service.core.audit import denials, outbox
 from tallymq.service.core.errors import Refused
-from tallymq.txn.metadata import audit
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 from tallymq.txn.model.commands import ChangeGrants, CreateTopic, Decide, RecordAudit, SetAuthMode
 from tests.service.core.identity.support import Users
-from tests.service.core.transactions.test_checks import id_of, prepare
-from tests.service.running import SECONDS, error_info, running
 from tests.support.operations import admin_of
+from tests.support.service.access import flushed, stored
+from tests.support.service.checks import id_of, prepare
+from tests.support.service.running import SECONDS, error_info, running
 from tests.support.waiting import until
 
 ROOT = Principal("root")
 
 
-def stored(node):
-    return audit.page(node.host.shards[0].view, b"", 0, 10_000)[::-1]
-
-
 def summary(records):
     return [(each.action, each.resource, each.detail, each.result) for each in records]
-
-
-async def flushed(node):
-    recorder = node.node.parts.access.audit
-    recorder.denials.flush()
-    await until(lambda: not recorder.outbox.queued)
-    return stored(node)
 
 
 async def force(node):

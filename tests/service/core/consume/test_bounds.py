@@ -18,41 +18,14 @@ from tallymq.service.core.quotas.connections import Connection
 from tallymq.service.core.shares.byte_window import ByteWindow
 from tallymq.service.core.shares.pool import Shares
 from tallymq.service.core.transactions.sessions import OpenCheck
-from tallymq.service.fronts.grpc.intake import END
 from tallymq.service.fronts.native.produce import ProduceStream
 from tallymq.service.fronts.native.subscription import REQUESTS_MAX, SubscribeStream
-from tests.service.running import Running, batch, bodies
 from tests.support.checks import CHECK, session_of
+from tests.support.service.running import Running, batch, bodies
+from tests.support.service.streams import Deaf, turns
 from tests.support.waiting import until
 
 M = messaging_pb2
-
-
-class Deaf:
-    """A connection whose client sends, but reads nothing until told to."""
-
-    def __init__(self, requests: list[bytes]) -> None:
-        self.read_count = 0
-        self.written = 0
-        self.listens = asyncio.Event()
-        self._requests = requests
-
-    async def read(self) -> Any:
-        await asyncio.sleep(0)
-        if self.read_count == len(self._requests):
-            return END
-        self.read_count += 1
-        return self._requests[self.read_count - 1]
-
-    async def write(self, _reply: bytes) -> None:
-        await self.listens.wait()
-        self.written += 1
-
-
-async def turns() -> None:
-    """Run the event loop until nothing more can happen without the client."""
-    for _ in range(2_000):
-        await asyncio.sleep(0)
 
 
 async def test_a_producer_that_reads_no_replies_gets_backpressure(instant: Running) -> None:

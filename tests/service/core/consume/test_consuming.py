@@ -14,65 +14,11 @@ from tallymq.service.core.consume.window import LIMIT_FIRST
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.commands import Command, Lease
 from tallymq.txn.model.outcomes import Result
-from tests.service.running import SECONDS, Running, batch, bodies
+from tests.support.service.consuming import Subscriber, fetch, leased, publish, texts_of
+from tests.support.service.running import SECONDS, Running, batch, bodies
 from tests.support.waiting import until
 
 M = messaging_pb2
-
-
-async def publish(node: Running, *texts: str, queue: int = 0, queue_count: int = 1) -> None:
-    made = batch("transfers", bodies(*texts), queue, queue_count)
-    await node.messaging.Publish(M.PublishRequest(batches=[made]), timeout=SECONDS)
-
-
-def fetch(**fields: object) -> messaging_pb2.FetchRequest:
-    plain = {"consumer_group": "bank-b", "topic": "transfers", "consumer": 1}
-    return M.FetchRequest(**plain | fields)
-
-
-def leased(delivery: messaging_pb2.Delivery, **changes: int) -> messaging_pb2.LeasedRange:
-    plain = {
-        "topic": delivery.topic,
-        "queue": delivery.queue,
-        "lease": delivery.lease,
-        "first_offset": delivery.first_offset,
-        "count": delivery.count,
-    }
-    return M.LeasedRange(**plain | changes)
-
-
-def texts_of(deliveries: list[messaging_pb2.Delivery]) -> list[str]:
-    return [record.body.decode() for delivery in deliveries for record in delivery.records.records]
-
-
-class Subscriber:
-    """A subscribe stream."""
-
-    def __init__(self, node: Running, **fields: object) -> None:
-        plain = {"consumer_group": "bank-b", "topic": "transfers", "consumer": 1}
-        self._start = M.SubscribeRequest(start=M.SubscribeStart(**plain | fields))
-        self.stream = node.messaging.Subscribe()
-
-    async def start(self, records: int = 1_000, record_bytes: int = 1 << 20) -> Subscriber:
-        await self.stream.write(self._start)
-        await self.credit(records, record_bytes)
-        return self
-
-    async def credit(self, records: int, record_bytes: int = 1 << 20) -> None:
-        await self.stream.write(M.SubscribeRequest(credit=M.Credit(records=records, record_bytes=record_bytes)))
-
-    async def acknowledge(self, delivery: messaging_pb2.Delivery, **changes: int) -> None:
-        done = M.AcknowledgeRequest(consumer_group="bank-b", ranges=[leased(delivery, **changes)])
-        await self.stream.write(M.SubscribeRequest(correlation=1, acknowledge=done))
-
-    async def read(self) -> messaging_pb2.SubscribeReply:
-        return await asyncio.wait_for(self.stream.read(), SECONDS)
-
-    async def texts(self, count: int) -> list[str]:
-        found: list[str] = []
-        while len(found) < count:
-            found += texts_of([(await self.read()).delivery])
-        return found
 
 
 async def test_a_fetch_returns_what_is_there_with_its_checksum(node: Running) -> None:

@@ -14,8 +14,8 @@ from tallymq.service.core.consume import delivery
 from tallymq.service.core.consume.delivery import RETRY_S, RETRY_S_MAX, Delivery, Dispatcher
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.unsent import Unsent
-from tests.service.core.consume.test_consuming import Subscriber
-from tests.service.running import SECONDS, Running, batch, bodies
+from tests.support.service.consuming import Subscriber
+from tests.support.service.running import SECONDS, Running, batch, bodies
 from tests.support.waiting import until
 
 TOPIC = "transfers"

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from tallymq.service.core.consume import consumers
 from tallymq.txn.model.commands import Command, Lease, Publish
 from tallymq.txn.model.outcomes import Result
-from tests.service.core.consume.test_consuming import fetch, publish
-from tests.service.running import SECONDS, Running
+from tests.support.service.consuming import fetch, publish
+from tests.support.service.running import SECONDS, Running
 from tests.support.waiting import until
 
 

@@ -11,7 +11,7 @@ from tallymq.proto.broker_logic import scanning
 from tallymq.service.core.consume import filter_claims, filter_holds
 from tallymq.txn.queries import lookup
 from tests.service.core.simple.calls import ack, create_topic, message, receive, receive_all, send
-from tests.service.running import SECONDS, batch, error_info, running
+from tests.support.service.running import SECONDS, batch, error_info, running
 from tests.support.waiting import until
 
 

@@ -5,9 +5,9 @@ import pytest
 
 from tallymq import FilterConflict, OutcomeUnknown, Tally, Unavailable
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.service.running import SECONDS, error_info
 from tests.support.gateways import running_gateways
 from tests.support.nodes import Cluster
+from tests.support.service.running import SECONDS, error_info
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long

@@ -3,17 +3,19 @@
 import grpc
 import pytest
 
-from tallymq.proto import admin_pb2
+from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.txn.queries import lookup
-from tests.service.core.consume.test_consuming import M, Subscriber, fetch, publish, texts_of
-from tests.service.running import SECONDS, error_info
+from tests.support.service.consuming import Subscriber, fetch, publish, texts_of
+from tests.support.service.running import SECONDS, error_info
 from tests.support.waiting import until
 
 GROUP, TOPIC = "bank-b", "transfers"
 
 
 def join(shard):
-    return M.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard, start_at=M.START_AT_LATEST)
+    return messaging_pb2.JoinGroupRequest(
+        consumer_group=GROUP, topic=TOPIC, shard=shard, start_at=messaging_pb2.START_AT_LATEST
+    )
 
 
 def positions(node, route):
@@ -43,7 +45,7 @@ async def test_a_group_that_joined_at_the_latest_gets_all_that_is_published_afte
         for shard in set(route.queue_shards):
             await node.messaging.JoinGroup(join(shard), timeout=SECONDS)
     assert positions(node, route) == [1] * 4
-    consumer = await Subscriber(node, start_at=M.START_AT_LATEST).start()
+    consumer = await Subscriber(node, start_at=messaging_pb2.START_AT_LATEST).start()
     assert await consumer.texts(4) == ["after"] * 4
 
 
@@ -70,7 +72,7 @@ async def test_a_follower_redirects_the_topic_policy_of_a_new_group(first):
 
 async def test_a_subscription_without_credit_fixes_the_position(instant):
     route = await instant.create_topic(queue_count=4)
-    consumer = await Subscriber(instant, start_at=M.START_AT_LATEST).start(records=0)
+    consumer = await Subscriber(instant, start_at=messaging_pb2.START_AT_LATEST).start(records=0)
     await until(lambda: positions(instant, route) == [0] * 4)
     await publish(instant, "a", queue_count=4)
     await consumer.credit(1)
@@ -80,7 +82,7 @@ async def test_a_subscription_without_credit_fixes_the_position(instant):
 async def test_a_fetch_that_does_not_wait_fixes_the_position_on_every_queue(instant, monkeypatch):
     monkeypatch.setattr("tallymq.service.core.consume.consumers.GATHER_S", 0)
     route = await instant.create_topic(queue_count=16)
-    reply = await instant.messaging.Fetch(fetch(start_at=M.START_AT_LATEST), timeout=SECONDS)
+    reply = await instant.messaging.Fetch(fetch(start_at=messaging_pb2.START_AT_LATEST), timeout=SECONDS)
     assert (texts_of(reply.deliveries), positions(instant, route)) == ([], [0] * 16)
 
 

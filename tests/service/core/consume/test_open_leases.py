@@ -6,7 +6,7 @@ import contextlib
 import grpc
 import pytest
 
-from tallymq.proto import FORWARD_KEY
+from tallymq.proto import FORWARD_KEY, messaging_pb2
 from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.raftlog.errors import OutcomeUnknown
 from tallymq.service.core.access.authorizer import Principal
@@ -14,9 +14,19 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.txn.model.commands import Lease
 from tallymq.txn.queries import open_leases
-from tests.service.core.consume.test_consuming import M, Subscriber, leased, publish, texts_of
-from tests.service.core.consume.test_releasing import GROUP, LONG_MS, TOPIC, fetched, one_queue, standing
-from tests.service.running import error_info
+from tests.support.service.consuming import (
+    GROUP,
+    LONG_MS,
+    TOPIC,
+    Subscriber,
+    fetched,
+    leased,
+    one_queue,
+    publish,
+    standing,
+    texts_of,
+)
+from tests.support.service.running import error_info
 from tests.support.waiting import until
 
 
@@ -34,7 +44,9 @@ async def test_a_new_stream_learns_of_its_own_unsettled_leases(instant, forwarde
     await one_queue(instant)
     await publish(instant, *"abcdefg")
     found = [(await fetched(instant, consumer=who, records_max=1, lease_ms=LONG_MS))[0] for who in (1, 2, 2, 2, 1, 1)]
-    await instant.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group=GROUP, ranges=[leased(found[4])]))
+    await instant.messaging.Acknowledge(
+        messaging_pb2.AcknowledgeRequest(consumer_group=GROUP, ranges=[leased(found[4])])
+    )
     consumer = await subscribed(instant, forwarded=forwarded)
     assert list((await consumer.read()).open_leases) == [leased(found[0]), leased(found[5])]
 

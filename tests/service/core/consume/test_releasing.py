@@ -5,41 +5,38 @@ import asyncio
 import grpc
 import pytest
 
-from tallymq.proto import admin_pb2
+from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.fronts.grpc import calls
 from tallymq.txn.model.commands import Lease
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
-from tests.service.core.consume.test_consuming import M, Subscriber, fetch, leased, publish, texts_of
-from tests.service.running import SECONDS, error_info
+from tests.support.service.consuming import (
+    GROUP,
+    LONG_MS,
+    TOPIC,
+    Subscriber,
+    fetch,
+    fetched,
+    leased,
+    one_queue,
+    publish,
+    standing,
+    texts_of,
+)
+from tests.support.service.running import SECONDS, error_info
 from tests.support.waiting import until
-
-GROUP, TOPIC = "bank-b", "transfers"
-LONG_MS = 600_000
-
-
-async def one_queue(node):
-    """Create the topic and return the shard of its one queue."""
-    return node.host.shards[(await node.create_topic(queue_count=1)).queue_shards[0]]
-
-
-def standing(shard):
-    found = lookup.group_queue(shard.view, GROUP, TOPIC, 0)
-    return found and (found.leased, found.waiting)
-
-
-async def fetched(node, **fields):
-    return (await node.messaging.Fetch(fetch(wait_ms=30_000, **fields), timeout=SECONDS)).deliveries
 
 
 async def release(node, delivery):
-    request = M.ReleaseRequest(consumer_group=GROUP, ranges=[leased(delivery)])
+    request = messaging_pb2.ReleaseRequest(consumer_group=GROUP, ranges=[leased(delivery)])
     return list((await node.messaging.Release(request, timeout=SECONDS)).results)
 
 
 async def begin_attempt(node, delivery):
-    request = M.ExtendRequest(consumer_group=GROUP, ranges=[leased(delivery)], lease_ms=1_000, begin_attempt=True)
-    assert (await node.messaging.Extend(request, timeout=SECONDS)).results == [M.LEASE_RESULT_OK]
+    request = messaging_pb2.ExtendRequest(
+        consumer_group=GROUP, ranges=[leased(delivery)], lease_ms=1_000, begin_attempt=True
+    )
+    assert (await node.messaging.Extend(request, timeout=SECONDS)).results == [messaging_pb2.LEASE_RESULT_OK]
 
 
 def expire_leases(node, shard):
@@ -74,11 +71,15 @@ async def test_released_messages_go_to_a_waiting_consumer_in_the_same_attempt(no
     await publish(node, "a", "b")
     (first,) = await fetched(node, lease_ms=LONG_MS)
     other = await Subscriber(node, consumer=2, lease_ms=LONG_MS).start()
-    assert await release(node, first) == [M.LEASE_RESULT_OK]
+    assert await release(node, first) == [messaging_pb2.LEASE_RESULT_OK]
     again = (await other.read()).delivery
     assert (texts_of([again]), again.attempt, again.lease > first.lease) == (["a", "b"], 1, True)
-    assert await release(node, first) == [M.LEASE_RESULT_LOST]
-    await other.stream.write(M.SubscribeRequest(release=M.ReleaseRequest(consumer_group=GROUP, ranges=[leased(again)])))
+    assert await release(node, first) == [messaging_pb2.LEASE_RESULT_LOST]
+    await other.stream.write(
+        messaging_pb2.SubscribeRequest(
+            release=messaging_pb2.ReleaseRequest(consumer_group=GROUP, ranges=[leased(again)])
+        )
+    )
     replies = [await other.read(), await other.read()]
     assert [reply.delivery.attempt for reply in replies if reply.HasField("delivery")] == [1]
 
@@ -115,15 +116,17 @@ async def test_a_message_that_cannot_be_read_is_not_refunded_forever(instant):
 async def test_nothing_new_is_proposed_until_every_node_supports_it(first):
     first.host.rules["node-3"] = 10
     shard = await one_queue(first)
-    join = M.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard.number, start_at=M.START_AT_LATEST)
+    join = messaging_pb2.JoinGroupRequest(
+        consumer_group=GROUP, topic=TOPIC, shard=shard.number, start_at=messaging_pb2.START_AT_LATEST
+    )
     await publish(first, "before")
     await first.messaging.JoinGroup(join, timeout=SECONDS)
     await publish(first, "after")
     put = admin_pb2.PutGroupRequest(name=GROUP, topic=TOPIC, settings={"attempts_max": 7, "backoff_ms_min": 1})
     assert (await first.admin.PutGroup(put)).group_wide
     assert lookup.group(first.host.shards[0].view, GROUP).attempts_max == 7
-    (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS, start_at=M.START_AT_LATEST)
-    assert await release(first, delivery) == [M.LEASE_RESULT_OK]
+    (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS, start_at=messaging_pb2.START_AT_LATEST)
+    assert await release(first, delivery) == [messaging_pb2.LEASE_RESULT_OK]
     (again,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)
     assert (texts_of([again]), again.attempt, again.suspect) == (["after"], 2, False)
     await begin_attempt(first, again)
@@ -161,7 +164,9 @@ async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant)
 async def test_a_lease_in_flight_is_released_when_its_call_ends(instant, ending):
     shard = await one_queue(instant)
     consumers = instant.node.parts.data.consumers
-    await instant.messaging.JoinGroup(M.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard.number))
+    await instant.messaging.JoinGroup(
+        messaging_pb2.JoinGroupRequest(consumer_group=GROUP, topic=TOPIC, shard=shard.number)
+    )
     await publish(instant, "a")
     answer = hold_leases(shard)
     if ending == "cancelled fetch":
@@ -212,5 +217,5 @@ async def test_calls_about_a_deleted_topic_do_not_touch_its_successor(first):
     shard = first.host.shards[(await first.create_topic(queue_count=3)).queue_shards[0]]
     await publish(first, "new", queue_count=3)
     await fetched(first, lease_ms=LONG_MS)
-    assert await release(first, old) == [M.LEASE_RESULT_LOST]
+    assert await release(first, old) == [messaging_pb2.LEASE_RESULT_LOST]
     assert standing(shard) == (1, 0)

@@ -6,7 +6,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.model import ConsumerOptions
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.unsent import Unsent
-from tests.service.running import SECONDS, batch, bodies, running
+from tests.support.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import until
 
 TOPIC = "transfers"

@@ -9,8 +9,8 @@ import pytest
 
 from tallymq.proto import FORWARD_KEY, admin_pb2, admin_pb2_grpc, messaging_pb2_grpc
 from tallymq.proto import messaging_pb2 as pb
-from tests.service.running import SECONDS, batch, bodies, error_info
 from tests.support.nodes import Cluster
+from tests.support.service.running import SECONDS, batch, bodies, error_info
 
 pytestmark = pytest.mark.long
 

@@ -10,9 +10,9 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume import watches as watches_module
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding import poller
-from tests.service.bootstrapped import until
-from tests.service.running import SECONDS
 from tests.support.operations import admin_of
+from tests.support.service.bootstrapped import until
+from tests.support.service.running import SECONDS
 
 CALLER = Principal()
 

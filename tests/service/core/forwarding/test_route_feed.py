@@ -15,7 +15,7 @@ from tallymq.service.core.forwarding import route_feed
 from tallymq.service.core.shares import turns
 from tallymq.service.fronts.grpc.calls import Calls
 from tallymq.service.server import node as node_module
-from tests.service.running import SECONDS, batch, bodies, error_info
+from tests.support.service.running import SECONDS, batch, bodies, error_info
 from tests.support.waiting import until
 
 

@@ -11,7 +11,7 @@ from tallymq.service.core.forwarding import rpc as module
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc, Unreachable
 from tallymq.txn.model.commands import Decision
-from tests.service.running import SECONDS
+from tests.support.service.running import SECONDS
 
 
 async def echo(decision: Decision, *, padding: bytes = b"") -> tuple[Decision, bytes]:

@@ -14,7 +14,7 @@ from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 from tallymq.txn.model.commands import AddKey, ChangeGrants, DeleteKey, SetAuthMode
-from tests.service.running import Running
+from tests.support.service.running import Running
 
 LOOPBACK = Caller("127.0.0.1")
 

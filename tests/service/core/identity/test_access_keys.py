@@ -16,7 +16,7 @@ from tallymq.service.core.identity import failures
 from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER, supervisor_claim
 from tests.service.core.identity.support import Users
-from tests.service.running import SECONDS, error_info, running
+from tests.support.service.running import SECONDS, error_info, running
 
 
 @pytest.fixture

@@ -25,9 +25,9 @@ from tallymq.service.core.identity.key_formats import BYTES_MAX, KeysUnusable, p
 from tallymq.service.core.identity.tokens import Tokens
 from tallymq.service.server.preflight import check_settings
 from tests.service.core.identity.support import Issuer, Users, jwks
-from tests.service.running import SECONDS, running
 from tests.support.certificates import Authority
 from tests.support.receiver import Receiver
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 ISSUER = Issuer()

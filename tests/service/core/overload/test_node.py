@@ -17,7 +17,7 @@ from tallymq.service.fronts.grpc.status import DETAILS_KEY
 from tallymq.service.fronts.native import produce
 from tests.service.fronts.http.client import Http
 from tests.service.gateway.linked import linked
-from tests.service.running import SECONDS, batch, bodies, error_info
+from tests.support.service.running import SECONDS, batch, bodies, error_info
 from tests.support.waiting import until
 
 

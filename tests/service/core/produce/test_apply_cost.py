@@ -10,9 +10,9 @@ from tallymq.raftlog.errors import NotLeader
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.commands import Decide, Expire
 from tallymq.txn.queries import apply_cost, lookup
-from tests.service.core.produce.test_ordered_topics import keyed, keys_of_queue, make
-from tests.service.core.transactions.test_check_times import Clock
-from tests.service.running import SECONDS, Running, batch, error_info
+from tests.support.service.checks import Clock
+from tests.support.service.publishing import keyed, keys_of_queue, make_ordered_topic
+from tests.support.service.running import SECONDS, Running, batch, error_info
 from tests.support.waiting import until
 
 M = messaging_pb2
@@ -23,7 +23,7 @@ KEYS = keys_of_queue(0, 40)
 async def ordered(instant: Running, monkeypatch: pytest.MonkeyPatch) -> Running:
     """A node with a key-ordered topic and a limit of 100 records per entry."""
     monkeypatch.setattr(apply_cost, "APPLY_COST_MAX", 100)
-    await make(instant)
+    await make_ordered_topic(instant)
     return instant
 
 

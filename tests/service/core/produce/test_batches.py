@@ -14,7 +14,7 @@ from tallymq.proto.slices import Sliced, are_consecutive, cut, positions_of, vis
 from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.grpc.fields import decode, refuse_repeated
 from tallymq.txn.model.bits import full
-from tests.service.running import batch
+from tests.support.service.running import batch
 
 M = messaging_pb2
 SIZES = st.lists(st.integers(0, 400) | st.sampled_from([127, 128, 16_383, 16_384]), min_size=1, max_size=40)

@@ -12,7 +12,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.service.core import cluster
 from tallymq.service.core.produce import metadata_wait, stale_routes
 from tallymq.txn.model.commands import CreateTopic
-from tests.service.running import SECONDS, Running, batch, bodies, error_info
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info
 from tests.support.waiting import until
 
 M = messaging_pb2

@@ -5,29 +5,13 @@ from struct import pack
 
 import grpc
 import pytest
-import xxhash
 
 from tallymq.proto import admin_pb2, messaging_pb2
-from tests.service.bootstrapped import MEMBERS
-from tests.service.running import SECONDS, Running, batch, error_info, running
+from tests.support.service.bootstrapped import MEMBERS
+from tests.support.service.publishing import QUEUES, keyed, keys_of_queue, make_ordered_topic
+from tests.support.service.running import SECONDS, Running, batch, error_info, running
 
-QUEUES = 4
 M = messaging_pb2
-
-
-async def make(node: Running) -> admin_pb2.Topic:
-    settings = admin_pb2.TopicSettings(order=admin_pb2.TOPIC_ORDER_KEY)
-    request = admin_pb2.CreateTopicRequest(name="rows", queue_count=QUEUES, settings=settings)
-    return (await node.admin.CreateTopic(request, timeout=SECONDS)).topic
-
-
-def keyed(*keys: str) -> list[messaging_pb2.Record]:
-    return [M.Record(key=key.encode(), body=b"b") for key in keys]
-
-
-def keys_of_queue(queue: int, count: int) -> list[str]:
-    found = (f"row-{number}" for number in range(1_000))
-    return [key for key in found if xxhash.xxh64_intdigest(key.encode(), 0) % QUEUES == queue][:count]
 
 
 async def refused(node: Running, made: messaging_pb2.Batch) -> tuple[str, bool]:
@@ -40,7 +24,7 @@ async def refused(node: Running, made: messaging_pb2.Batch) -> tuple[str, bool]:
 
 
 async def test_a_topic_says_that_it_is_ordered(instant: Running) -> None:
-    assert (await make(instant)).settings.order == admin_pb2.TOPIC_ORDER_KEY
+    assert (await make_ordered_topic(instant)).settings.order == admin_pb2.TOPIC_ORDER_KEY
     shown = await instant.admin.GetTopic(admin_pb2.GetTopicRequest(name="rows"), timeout=SECONDS)
     assert shown.topic.settings.order == admin_pb2.TOPIC_ORDER_KEY
     await instant.create_topic("plain")
@@ -56,7 +40,7 @@ async def test_a_topic_says_that_it_is_ordered(instant: Running) -> None:
 
 
 async def test_a_record_without_a_key_or_of_another_queue_is_refused_for_certain(instant: Running) -> None:
-    await make(instant)
+    await make_ordered_topic(instant)
     (here, there) = keys_of_queue(0, 1) + keys_of_queue(1, 1)
     assert await refused(instant, batch("rows", keyed(here, ""), 0, QUEUES)) == ("KEY_MISSING", True)
     assert await refused(instant, batch("rows", keyed(here, there), 0, QUEUES)) == ("WRONG_QUEUE", True)
@@ -66,7 +50,7 @@ async def test_a_record_without_a_key_or_of_another_queue_is_refused_for_certain
 
 
 async def test_the_service_knows_the_queue_of_a_key(instant: Running) -> None:
-    await make(instant)
+    await make_ordered_topic(instant)
     for queue in range(QUEUES):
         made = batch("rows", keyed(*keys_of_queue(queue, 3)))
         reply = await instant.messaging.Publish(M.PublishRequest(batches=[made]), timeout=SECONDS)
@@ -74,7 +58,7 @@ async def test_the_service_knows_the_queue_of_a_key(instant: Running) -> None:
 
 
 async def test_a_half_holds_back_its_own_key_and_operators_see_how_many(instant: Running) -> None:
-    await make(instant)
+    await make_ordered_topic(instant)
     waits, goes = keys_of_queue(0, 2)
     identity = M.FrameIdentity(instance=7, sequence=1)
     half = await instant.messaging.Prepare(
@@ -94,7 +78,7 @@ async def test_a_half_holds_back_its_own_key_and_operators_see_how_many(instant:
 
 
 async def test_the_timeline_of_a_message_says_that_it_waits_for_another_of_its_key(instant: Running) -> None:
-    await make(instant)
+    await make_ordered_topic(instant)
     (key,) = keys_of_queue(0, 1)
     frame = {"identity": M.FrameIdentity(instance=7, sequence=1), "producer_group": "bank"}
     prepare = M.PrepareRequest(batches=[batch("rows", keyed(key, key), 0, QUEUES)], **frame)
@@ -115,7 +99,7 @@ async def test_a_consumer_gets_several_messages_of_a_key_once_all_members_suppor
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.host.connected |= {"node-2", "node-3"}
         node.host.rules["node-2"] = 6
-        await make(node)
+        await make_ordered_topic(node)
         (key,) = keys_of_queue(0, 1)
         await node.messaging.Publish(M.PublishRequest(batches=[batch("rows", keyed(*[key] * 4))]), timeout=SECONDS)
         fetch = M.FetchRequest(consumer_group="bank-b", topic="rows", consumer=1, key_records_max=2)
@@ -157,7 +141,7 @@ async def test_the_first_releases_sdk_gets_one_message_of_a_key_at_a_time_from_a
 
 
 async def test_an_unreadable_message_holds_back_later_ones_of_its_key(instant: Running) -> None:
-    await make(instant)
+    await make_ordered_topic(instant)
     key, other = keys_of_queue(0, 2)
     for each in (key, other, key):
         await instant.messaging.Publish(M.PublishRequest(batches=[batch("rows", keyed(each))]), timeout=SECONDS)

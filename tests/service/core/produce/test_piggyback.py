@@ -10,8 +10,8 @@ from tallymq.service.core.consume.delivery import ORDERED_PIGGYBACK_MAX, Dispatc
 from tallymq.service.core.produce.piggyback import Piggyback
 from tallymq.txn.model.types import Batch
 from tallymq.txn.queries import lookup
-from tests.service.core.consume.test_consuming import Subscriber
-from tests.service.running import SECONDS, Running, batch
+from tests.support.service.consuming import Subscriber
+from tests.support.service.running import SECONDS, Running, batch
 from tests.support.waiting import until
 
 M = messaging_pb2

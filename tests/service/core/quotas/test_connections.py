@@ -12,8 +12,8 @@ from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tallymq.service.core.access.authorizer import SYSTEM
 from tests.service.core.identity.support import Users
 from tests.service.gateway.linked import as_peer, linked
-from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.operations import admin_of
+from tests.support.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.waiting import until
 
 PUBLISH = pb.ProduceRequest(publish=pb.PublishRequest(batches=[batch("acme/t", bodies("x"), 0, 1)]))

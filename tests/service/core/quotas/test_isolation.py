@@ -10,8 +10,8 @@ from tallymq.service.core.errors import Refused
 from tallymq.txn.model.access import Grant
 from tallymq.txn.model.types import TopicClass, TopicOptions
 from tests.service.core.identity.support import Users
-from tests.service.core.quotas.test_node import prepare
 from tests.support.operations import admin_of
+from tests.support.service.broker import prepare
 
 OTHER = Principal("acme-2/eve")
 

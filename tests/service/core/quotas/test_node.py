@@ -19,9 +19,10 @@ from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.types import Batch, Identity, Participant
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import quotas as quota_queries
-from tests.service.bootstrapped import MEMBERS
-from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.operations import admin_of
+from tests.support.service.bootstrapped import MEMBERS
+from tests.support.service.broker import prepare
+from tests.support.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.waiting import until
 
 BOB = Principal("acme/bob")
@@ -55,12 +56,6 @@ def usage(node, subject="acme/"):
 def publish(node, topic, count=1, text="x", due_ms=0, **fields):
     records = batch(topic, bodies(*[text] * count), 0, 1, (due_ms,) * count if due_ms else ())
     return node.messaging.Publish(pb.PublishRequest(batches=[records], **fields), timeout=SECONDS)
-
-
-def prepare(node, principal, count=1):
-    records = pb.RecordBatch(records=bodies(*"x" * count))
-    encoded = EncodedBatch("acme/t", records.SerializeToString(), [each.ByteSize() for each in records.records], 0, 1)
-    return node.node.parts.broker.prepare(principal, HalfFrame([encoded], "acme/bank"))
 
 
 async def exceeded(call):

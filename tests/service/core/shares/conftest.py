@@ -12,8 +12,8 @@ from tallymq.service.core.api import Core
 from tests.service.core.identity.support import Users
 from tests.service.fronts.http.client import Http
 from tests.service.gateway.linked import as_peer, linked
-from tests.service.running import SECONDS, running
 from tests.support.operations import admin_of
+from tests.support.service.running import SECONDS, running
 
 LIMITS = {"http_requests_max": "8", "subscriptions_max": "8", "listen_mqtt": "127.0.0.1:0"}
 LIMITS |= {"connections_max": "1000", "mqtt_connections_max": "4"}

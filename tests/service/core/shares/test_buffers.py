@@ -15,8 +15,8 @@ from tallymq.proto.messaging_pb2_grpc import MessagingStub
 from tallymq.service.core.clients.registry import SPARED_CALLS
 from tallymq.service.core.shares import memory
 from tallymq.service.fronts.native.produce import ProduceStream
-from tests.service.core.shares.test_fronts import error_of
-from tests.service.running import SECONDS
+from tests.support.service.running import SECONDS
+from tests.support.service.streams import error_of
 from tests.support.waiting import until
 
 BODY = bytes(1 << 20)

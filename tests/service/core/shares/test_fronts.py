@@ -22,16 +22,11 @@ from tallymq.service.fronts.http.pages import Pages
 from tallymq.service.fronts.http.proxy import Proxy
 from tallymq.txn.model.commands import LeasedRange
 from tests.service.features.mqtt.raw import Raw, publish_packet
-from tests.service.running import SECONDS, batch, error_info
+from tests.support.service.running import SECONDS, batch
+from tests.support.service.streams import error_of
 from tests.support.waiting import until
 
 LARGE = bytes(100_000)
-
-
-async def error_of(call):
-    with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await call
-    return error_info(caught.value).reason
 
 
 def publish(server, tenant, body=b"x"):

@@ -25,11 +25,11 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.commands import DeleteGroup, Lease, PutGroup
 from tallymq.txn.model.types import Reference
 from tallymq.txn.queries import lookup
-from tests.service.core.consume.test_consuming import Subscriber, fetch, publish
-from tests.service.core.transactions.test_checks import prepare
-from tests.service.running import SECONDS, Running
 from tests.support.loop_iterations import most_in_one_iteration
 from tests.support.other_node import OtherNode
+from tests.support.service.checks import prepare
+from tests.support.service.consuming import Subscriber, fetch, publish
+from tests.support.service.running import SECONDS, Running
 from tests.support.waiting import until
 
 GROUP = PutGroup("bank-b", 3, 30_000, 1_000, 2_000)

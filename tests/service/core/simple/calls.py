@@ -8,7 +8,7 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.proto import broker_pb2 as pb
-from tests.service.running import SECONDS, error_info
+from tests.support.service.running import SECONDS, error_info
 
 
 def message(body="", topic="orders", **fields):

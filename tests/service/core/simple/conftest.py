@@ -3,7 +3,7 @@
 import pytest
 
 from tests.service.core.simple.calls import create_topic
-from tests.service.running import running
+from tests.support.service.running import running
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ import asyncio
 
 from tallymq.proto import admin_pb2
 from tests.service.core.simple.calls import ack, extend, failure, keyed, message, receive, receive_all, release, send
-from tests.service.running import SECONDS
+from tests.support.service.running import SECONDS
 
 
 async def allow_one_attempt(node):

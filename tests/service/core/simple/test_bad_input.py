@@ -19,7 +19,6 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.service.server.node import now_ms
-from tests.service.bootstrapped import MEMBERS, settle
 from tests.service.core.simple.calls import (
     ack,
     checks,
@@ -36,7 +35,8 @@ from tests.service.core.simple.calls import (
     rollback,
     send,
 )
-from tests.service.running import running
+from tests.support.service.bootstrapped import MEMBERS, settle
+from tests.support.service.running import running
 from tests.support.waiting import until
 
 BAD_MESSAGES = [

@@ -28,7 +28,7 @@ from tests.service.core.simple.calls import (
     receive_all,
     rollback,
 )
-from tests.service.running import SECONDS, batch, bodies
+from tests.support.service.running import SECONDS, batch, bodies
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

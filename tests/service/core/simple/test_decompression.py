@@ -3,21 +3,11 @@
 import grpc
 import pytest
 
-from tallymq._base.compression import compress
-from tallymq.proto import broker_pb2, broker_pb2_grpc, messaging_pb2
+from tallymq.proto import broker_pb2, broker_pb2_grpc
 from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tests.service.core.simple.calls import receive, receive_all
-from tests.service.running import SECONDS, batch
-
-
-def compressed(body, algorithm="zstd", **fields):
-    record = messaging_pb2.Record(body=body, **fields)
-    compress(record, algorithm)
-    return record
-
-
-def publish_records(node, *records):
-    return node.messaging.Publish(messaging_pb2.PublishRequest(batches=[batch("orders", records)]), timeout=SECONDS)
+from tests.support.service.publishing import compressed, publish_records
+from tests.support.service.running import SECONDS
 
 
 @pytest.fixture

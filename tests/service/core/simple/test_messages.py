@@ -30,7 +30,7 @@ from tests.service.core.simple.calls import (
     rollback,
     send,
 )
-from tests.service.running import SECONDS, batch
+from tests.support.service.running import SECONDS, batch
 from tests.support.waiting import until
 
 

@@ -15,32 +15,13 @@ from tallymq import AsyncTally
 from tallymq.databases import schema
 from tallymq.proto import messaging_pb2
 from tallymq.service.core.transactions import shard_checks
-from tallymq.service.server.node import now_ms
 from tallymq.txn.queries import lookup
-from tests.service.core.transactions.test_checks import Producer, id_of, prepare, recorded
-from tests.service.running import Running, batch, bodies
+from tests.support.service.checks import DAY_MS, Clock, Producer, id_of, prepare, recorded
+from tests.support.service.running import Running, batch, bodies
 from tests.support.waiting import until
 
-DAY_MS = 86_400_000
 RESOLVED_S = 100.0
 """How long a test waits in real time: ten times the promised bound."""
-
-
-class Clock:
-    """A node's clock, moved by the test."""
-
-    def __init__(self, node: Running) -> None:
-        self.begun_ms = now_ms()
-        self._node = node
-        self.put(0)
-
-    def put(self, after_ms: int) -> int:
-        """Set the clock to `after_ms` past its start, wake the sleepers, and return the time."""
-        clock_ms = self.begun_ms + after_ms
-        self._node.host.now_ms = lambda: clock_ms
-        for shard in self._node.host.shards:
-            self._node.node.parts.data.checks.began_to_lead(shard)
-        return clock_ms
 
 
 async def test_waits_grow_from_five_seconds_to_five_minutes_and_are_spread(instant_eager: Running) -> None:

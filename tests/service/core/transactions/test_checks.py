@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import grpc
 import pytest
 from structlog.testing import capture_logs
@@ -11,77 +9,23 @@ from structlog.testing import capture_logs
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.service.server.node import now_ms
-from tallymq.txn.model.commands import RecordChecks
 from tallymq.txn.model.types import Reference
-from tests.service.running import SECONDS, Running, batch, bodies, error_info
+from tests.support.service.checks import (
+    COMMITTED,
+    IN_DOUBT,
+    ROLLED_BACK,
+    Producer,
+    id_of,
+    moved,
+    prepare,
+    recorded,
+    transaction,
+    wait_for_state,
+)
+from tests.support.service.running import Running, error_info
 from tests.support.waiting import until
 
 M, A = messaging_pb2, admin_pb2
-IN_DOUBT, COMMITTED, ROLLED_BACK = (
-    A.TRANSACTION_STATE_IN_DOUBT,
-    A.TRANSACTION_STATE_COMMITTED,
-    A.TRANSACTION_STATE_ROLLED_BACK,
-)
-
-
-class Producer:
-    """A session stream."""
-
-    def __init__(self, node: Running, instance: int = 7, group: str = "bank-a", wants_records: bool = False) -> None:
-        self._hello = M.SessionHello(producer_group=group, instance=instance, wants_records=wants_records)
-        self.stream = node.messaging.Session()
-
-    async def start(self) -> Producer:
-        await self.stream.write(M.SessionRequest(hello=self._hello))
-        welcome = await self.read()
-        assert welcome.welcome.node == "node-1"
-        return self
-
-    async def read(self) -> messaging_pb2.SessionReply:
-        return await asyncio.wait_for(self.stream.read(), SECONDS)
-
-    async def check(self) -> messaging_pb2.Check:
-        reply = await self.read()
-        assert reply.HasField("check")
-        return reply.check
-
-    async def answer(self, check: messaging_pb2.Check, commit: bytes = b"", roll_back: bytes = b"") -> None:
-        answer = M.CheckAnswer(check=check.check, commit_bits=commit, roll_back_bits=roll_back)
-        await self.stream.write(M.SessionRequest(answer=answer))
-
-    async def leave(self) -> None:
-        await self.stream.done_writing()
-        assert await self.read() is grpc.aio.EOF
-
-
-async def prepare(
-    node: Running, *texts: str, instance: int = 7, sequence: int = 1, group: str = "bank-a"
-) -> messaging_pb2.HalfBatch:
-    reply = await node.messaging.Prepare(
-        M.PrepareRequest(
-            identity=M.FrameIdentity(instance=instance, sequence=sequence),
-            producer_group=group,
-            batches=[batch("transfers", bodies(*texts), 0, 1)],
-            check_after_ms=1_000,
-        )
-    )
-    return reply.batches[0]
-
-
-def id_of(position: int, instance: int = 7, sequence: int = 1) -> bytes:
-    return instance.to_bytes(8, "big") + sequence.to_bytes(4, "big") + position.to_bytes(4, "big")
-
-
-async def transaction(node: Running, transaction_id: bytes) -> admin_pb2.Transaction:
-    reply = await node.admin.GetTransaction(A.GetTransactionRequest(transaction_id=transaction_id))
-    return reply.transaction
-
-
-async def wait_for_state(node: Running, transaction_id: bytes, state: int) -> admin_pb2.Transaction:
-    async with asyncio.timeout(SECONDS):
-        while (found := await transaction(node, transaction_id)).state != state:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-    return found
 
 
 async def test_an_undecided_half_is_checked_and_the_answer_decides(node: Running) -> None:
@@ -118,15 +62,6 @@ async def test_an_unknown_answer_leaves_it_in_doubt_and_it_is_asked_again(instan
     assert again.attempt == 2
     await producer.answer(again, roll_back=b"\x01")
     await wait_for_state(node, id_of(0), ROLLED_BACK)
-
-
-async def moved(node: Running, at_least: int) -> None:
-    """Wait until the check scheduler has recorded its progress `at_least` times."""
-    await until(lambda: len(recorded(node)) >= at_least)
-
-
-def recorded(node: Running) -> list[RecordChecks]:
-    return [c for shard in node.host.shards.values() for c in shard.commands if isinstance(c, RecordChecks)]
 
 
 async def test_the_preparing_instance_is_asked_before_any_other(node: Running) -> None:

@@ -10,11 +10,11 @@ import pytest
 from tallymq.proto import frames_pb2
 from tallymq.service.core.transactions.producers import OpenCheck, Producers
 from tallymq.service.core.transactions.sessions import Session
-from tests.service.core.consume.test_bounds import Deaf, turns
-from tests.service.core.transactions.test_checks import Producer, prepare
-from tests.service.running import Running
 from tests.support.checks import CHECK, session_of
 from tests.support.other_node import OtherNode
+from tests.support.service.checks import Producer, prepare
+from tests.support.service.running import Running
+from tests.support.service.streams import Deaf, turns
 from tests.support.waiting import until
 
 

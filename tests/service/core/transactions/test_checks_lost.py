@@ -2,31 +2,29 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from tallymq.proto import frames_pb2, relay_pb2
-from tallymq.service.core.transactions.check_forwarder import CheckForwarder
 from tallymq.service.core.transactions.producers import WAITS_MAX, OpenCheck, Producers
-from tallymq.service.core.transactions.sessions import Session
 from tallymq.txn.model.commands import CheckSent
-from tests.service.core.transactions.test_check_times import DAY_MS, Clock
-from tests.service.core.transactions.test_checks import (
+from tests.support.checks import CHECK, session_of
+from tests.support.other_node import OtherNode
+from tests.support.service.checks import (
     COMMITTED,
+    DAY_MS,
+    PROMISED_MS,
+    Clock,
     Producer,
+    half_a_minute_passes,
     id_of,
     moved,
     prepare,
     recorded,
     wait_for_state,
+    waited,
 )
-from tests.service.running import Running
-from tests.support.checks import CHECK, session_of
-from tests.support.other_node import OtherNode
+from tests.support.service.running import Running
 from tests.support.waiting import until
-
-PROMISED_MS = 10_000
 
 
 def checks(node: Running) -> list[CheckSent]:
@@ -82,20 +80,6 @@ async def test_an_answer_is_resent_until_a_slow_connection_accepts_it(instant_ea
     reply = (await elsewhere.hears()).reply
     assert (reply.question, reply.outcome, reply.commit_bits) == (3, relay_pb2.OUTCOME_ANSWERED, b"\x01")
     assert list((await elsewhere.hears()).session_changes.closed) == [session.session]
-
-
-def half_a_minute_passes(node: Running) -> None:
-    """Time out all open checks, on this node and on others."""
-    parts = node.node.parts.data.checks
-    for session in [parts.sessions.get(number) for number in parts.sessions.numbers()]:
-        waited(session, session._open)
-    waited(parts.forwarder, parts.forwarder._questions)
-
-
-def waited(owner: Session | CheckForwarder, checks_open: dict[int, Any]) -> None:
-    for number, check in list(checks_open.items()):
-        check.timer.cancel()
-        owner._timed_out(number)
 
 
 async def test_a_producer_that_connects_during_an_unanswered_check_is_asked_within_ten_seconds(

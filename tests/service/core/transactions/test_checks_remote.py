@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from tallymq.proto import admin_pb2, frames_pb2, relay_pb2
+from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2, relay_pb2
 from tallymq.service.core.transactions import check_forwarder
 from tallymq.service.server.node import now_ms
 from tallymq.txn.queries import lookup
-from tests.service.core.transactions.test_check_times import Clock
-from tests.service.core.transactions.test_checks import (
+from tests.support.other_node import OtherNode
+from tests.support.service.checks import (
     COMMITTED,
     ROLLED_BACK,
-    A,
-    M,
+    Clock,
     Producer,
     id_of,
     moved,
@@ -22,8 +21,7 @@ from tests.service.core.transactions.test_checks import (
     transaction,
     wait_for_state,
 )
-from tests.service.running import Running
-from tests.support.other_node import OtherNode
+from tests.support.service.running import Running
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
@@ -33,7 +31,7 @@ HOUR_MS = 3_600_000
 
 
 async def events(node: Running, transaction_id: bytes) -> list[admin_pb2.TransactionEvent]:
-    reply = await node.admin.GetTransaction(A.GetTransactionRequest(transaction_id=transaction_id))
+    reply = await node.admin.GetTransaction(admin_pb2.GetTransactionRequest(transaction_id=transaction_id))
     return list(reply.events)
 
 
@@ -72,7 +70,7 @@ async def test_the_preparing_instance_is_asked_on_another_node_before_any_other_
     decided = [event for event in await events(node, id_of(0)) if event.kind == E.TRANSACTION_EVENT_KIND_DECIDED]
     assert [event.by for event in decided] == ["instance 0000000000000007 at node-2 (teller)"]
     # Its transactions in doubt wait for it, although the other producer could be asked.
-    assert (await transaction(node, id_of(1))).state == A.TRANSACTION_STATE_IN_DOUBT
+    assert (await transaction(node, id_of(1))).state == admin_pb2.TRANSACTION_STATE_IN_DOUBT
     await other.leave()
 
 
@@ -212,10 +210,10 @@ async def test_a_group_whose_producers_are_busy_holds_up_no_other(instant_eager:
     await busy.check()
     await busy.check()
     reply = await node.messaging.Prepare(
-        M.PrepareRequest(
-            identity=M.FrameIdentity(instance=21, sequence=1),
+        messaging_pb2.PrepareRequest(
+            identity=messaging_pb2.FrameIdentity(instance=21, sequence=1),
             producer_group="bank-b",
-            batches=[M.Batch(header=_header(), records=_records())],
+            batches=[messaging_pb2.Batch(header=_header(), records=_records())],
             check_after_ms=1_000,
         )
     )
@@ -229,12 +227,14 @@ async def test_a_group_whose_producers_are_busy_holds_up_no_other(instant_eager:
     assert put_off == []
 
 
-def _header() -> M.BatchHeader:
-    return M.BatchHeader(topic="transfers", queue=0, queue_count=1, record_lengths=[M.Record(body=b"b").ByteSize()])
+def _header() -> messaging_pb2.BatchHeader:
+    return messaging_pb2.BatchHeader(
+        topic="transfers", queue=0, queue_count=1, record_lengths=[messaging_pb2.Record(body=b"b").ByteSize()]
+    )
 
 
-def _records() -> M.RecordBatch:
-    return M.RecordBatch(records=[M.Record(body=b"b")])
+def _records() -> messaging_pb2.RecordBatch:
+    return messaging_pb2.RecordBatch(records=[messaging_pb2.Record(body=b"b")])
 
 
 async def test_after_a_day_without_a_producer_all_transactions_remain_and_are_checked_at_once(
@@ -254,9 +254,13 @@ async def test_after_a_day_without_a_producer_all_transactions_remain_and_are_ch
         node.node.parts.data.checks.began_to_lead(shard.number)
         await until(lambda: lookup.next_check_ms(shard.view) > shard.clock_ms)
     assert lookup.in_doubt_total(shard.view) == lookup.unanswered_total(shard.view) == halves
-    listed = await node.admin.ListTransactions(A.ListTransactionsRequest(unanswered=True, older_ms=23 * HOUR_MS))
+    listed = await node.admin.ListTransactions(
+        admin_pb2.ListTransactionsRequest(unanswered=True, older_ms=23 * HOUR_MS)
+    )
     assert len(listed.transactions) == listed.unanswered_total == halves
-    assert not (await node.admin.ListTransactions(A.ListTransactionsRequest(older_ms=25 * HOUR_MS))).transactions
+    assert not (
+        await node.admin.ListTransactions(admin_pb2.ListTransactionsRequest(older_ms=25 * HOUR_MS))
+    ).transactions
     assert f'tallymq_transactions_unanswered{{shard="{shard.number}"}} {halves}.0' in node.node._metrics.page().decode()
     producer = await Producer(node, instance=8).start()
     for _ in range(halves):
@@ -300,9 +304,11 @@ async def test_the_timeline_tells_who_did_what(instant_eager: Running) -> None:
     assert 0 < checked.time_ms == checked.last_time_ms
     assert kinds[E.TRANSACTION_EVENT_KIND_LEFT_IN_DOUBT].checks == 1
     await node.admin.DecideTransaction(
-        A.DecideTransactionRequest(transaction_id=id_of(0), commit=True, operator="ann", reason="call 17: yes")
+        admin_pb2.DecideTransactionRequest(transaction_id=id_of(0), commit=True, operator="ann", reason="call 17: yes")
     )
-    fetched = await node.messaging.Fetch(M.FetchRequest(consumer_group="bank-b", topic="transfers", consumer=1))
+    fetched = await node.messaging.Fetch(
+        messaging_pb2.FetchRequest(consumer_group="bank-b", topic="transfers", consumer=1)
+    )
     last = (await events(node, id_of(0)))[-3:]
     assert [(event.kind, event.by, event.text) for event in last] == [
         (E.TRANSACTION_EVENT_KIND_DECIDED, "operator ann", "commit: call 17: yes"),
@@ -310,8 +316,10 @@ async def test_the_timeline_tells_who_did_what(instant_eager: Running) -> None:
         (E.TRANSACTION_EVENT_KIND_DELIVERED, "bank-b", ""),
     ]
     leased = fetched.deliveries[0]
-    done = M.LeasedRange(topic="transfers", queue=0, lease=leased.lease, first_offset=leased.first_offset, count=1)
-    await node.messaging.Acknowledge(M.AcknowledgeRequest(consumer_group="bank-b", ranges=[done]))
+    done = messaging_pb2.LeasedRange(
+        topic="transfers", queue=0, lease=leased.lease, first_offset=leased.first_offset, count=1
+    )
+    await node.messaging.Acknowledge(messaging_pb2.AcknowledgeRequest(consumer_group="bank-b", ranges=[done]))
     assert (await events(node, id_of(0)))[-1].kind == E.TRANSACTION_EVENT_KIND_ACKNOWLEDGED
 
 

@@ -11,18 +11,19 @@ from tallymq.raftlog.errors import Overloaded
 from tallymq.service.server.node import now_ms
 from tallymq.txn.model.commands import Command, Decide, RecordChecks
 from tallymq.txn.model.outcomes import Result
-from tests.service.core.consume.test_bounds import turns
-from tests.service.core.transactions.test_checks import (
+from tests.support.service.checks import (
     COMMITTED,
+    PROMISED_MS,
     Producer,
+    half_a_minute_passes,
     id_of,
     moved,
     prepare,
     recorded,
     wait_for_state,
 )
-from tests.service.core.transactions.test_checks_lost import PROMISED_MS, half_a_minute_passes
-from tests.service.running import Running
+from tests.support.service.running import Running
+from tests.support.service.streams import turns
 from tests.support.waiting import until
 
 MOMENT_MS = 2_000

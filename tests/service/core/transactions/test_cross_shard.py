@@ -12,59 +12,15 @@ from structlog.testing import capture_logs
 
 from tallymq.proto import admin_pb2, messaging_pb2, relay_pb2
 from tallymq.service.server.node import now_ms
-from tallymq.txn.model.types import View
 from tallymq.txn.queries import cross_shard, lookup
-from tests.service.bootstrapped import MEMBERS
-from tests.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.other_node import OtherNode
+from tests.support.service.bootstrapped import MEMBERS
+from tests.support.service.cross_shard import AWAY, GROUP, HOME, INSTANCE, Transaction, commit, frame, handle
+from tests.support.service.running import SECONDS, Running, batch, bodies, error_info, running
 from tests.support.waiting import until
 
 M = messaging_pb2
 DECIDED = relay_pb2.PART_OUTCOME_DECIDED
-GROUP = "bank-a"
-INSTANCE = 7
-HOME, AWAY = 0, 1
-"""Queues of a topic, each on a shard of its own."""
-
-
-def frame(node_ms: int, queue: int, sequence: int, *texts: str) -> M.PrepareRequest:
-    identity = M.FrameIdentity(instance=INSTANCE, sequence=sequence, deadline_ms=node_ms + 60_000)
-    return M.PrepareRequest(
-        identity=identity, producer_group=GROUP, batches=[batch("transfers", bodies(*texts), queue, 4)]
-    )
-
-
-class Transaction:
-    """Two messages on one shard, two on another."""
-
-    def __init__(self, node: Running, route: M.RouteTopic) -> None:
-        self.node = node
-        self.now_ms = now_ms()
-        self.home, self.away = route.queue_shards[HOME], route.queue_shards[AWAY]
-
-    def view(self, queue: int) -> View:
-        """Return a view of the queue's shard."""
-        view: View = self.node.host.shards[self.home if queue == HOME else self.away].view
-        return view
-
-    def visible(self) -> list[int]:
-        """Return the number of visible messages in each queue."""
-        found = [lookup.queue(self.view(queue), "transfers", queue) for queue in (HOME, AWAY)]
-        return [0 if info is None else info.next_offset for info in found]
-
-    async def take_part(self) -> M.PrepareReply:
-        request = frame(self.now_ms, AWAY, 1, "c", "d")
-        request.coordinator.CopyFrom(
-            M.Coordinator(shard=self.home, instance=INSTANCE, sequence=2, deadline_ms=self.now_ms + 60_000)
-        )
-        return await self.node.messaging.Prepare(request, timeout=SECONDS)
-
-    async def coordinate(self, *participants: M.HalfBatch) -> M.PrepareReply:
-        request = frame(self.now_ms, HOME, 2, "a", "b")
-        request.participants.SetInParent()
-        for half in participants:
-            request.participants.halves.add(shard=half.shard, index=half.index, batch=half.batch)
-        return await self.node.messaging.Prepare(request, timeout=SECONDS)
 
 
 def cross_shard_frame(transaction: Transaction, sequence: int) -> M.PrepareRequest:
@@ -73,18 +29,8 @@ def cross_shard_frame(transaction: Transaction, sequence: int) -> M.PrepareReque
     return request
 
 
-def handle(half: M.HalfBatch, sequence: int, record: int = 0) -> M.Handle:
-    return M.Handle(
-        shard=half.shard, index=half.index, batch=half.batch, record=record, instance=INSTANCE, sequence=sequence
-    )
-
-
 def id_of(sequence: int, position: int = 0) -> bytes:
     return INSTANCE.to_bytes(8, "big") + sequence.to_bytes(4, "big") + position.to_bytes(4, "big")
-
-
-async def commit(node: Running, *handles: M.Handle) -> None:
-    await node.messaging.Commit(M.CommitRequest(producer_group=GROUP, handles=handles), timeout=SECONDS)
 
 
 async def test_it_becomes_visible_on_all_shards_once_its_coordinator_is_committed(node: Running) -> None:

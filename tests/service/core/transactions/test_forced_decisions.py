@@ -15,9 +15,9 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.fronts.admin.handlers import Admin
 from tallymq.txn.model.commands import Command, Decide
 from tallymq.txn.model.outcomes import Result
-from tests.service.bootstrapped import MEMBERS
-from tests.service.core.transactions.test_checks import COMMITTED, id_of, prepare, transaction
-from tests.service.running import SECONDS, Running, error_info, running
+from tests.support.service.bootstrapped import MEMBERS
+from tests.support.service.checks import COMMITTED, id_of, prepare, transaction
+from tests.support.service.running import SECONDS, Running, error_info, running
 
 A = admin_pb2
 

@@ -15,7 +15,7 @@ from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.features.backups import admin as use_cases
 from tallymq.txn.model.commands import Barrier
-from tests.service.running import SECONDS, batch, bodies, running
+from tests.support.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.long

@@ -16,11 +16,11 @@ from tallymq.service.features.mirrors.model import Login
 from tallymq.service.features.mirrors.validation import checked_mirror
 from tallymq.txn.model.mirror import Mirror
 from tests.service.core.identity.support import Users
-from tests.service.observability.test_alerts import holding
-from tests.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.certificates import Authority
 from tests.support.operations import admin_of
 from tests.support.ports import free_port
+from tests.support.service.metrics import holding
+from tests.support.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.waiting import until
 
 KEY = "TMQ" + "A" * 16 + ":secret"

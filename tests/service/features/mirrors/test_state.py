@@ -15,9 +15,10 @@ from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.mirror import Copy, Origin
 from tallymq.txn.model.outcomes import Done, Rejection
-from tallymq.txn.model.types import Batch, Identity
+from tallymq.txn.model.types import Identity
 from tallymq.txn.queries import lookup, mirror_groups, mirror_stream
 from tallymq.txn.queries.epoch import EpochState
+from tests.support.txn.commands import batch
 from tests.support.view import Shard
 
 
@@ -86,10 +87,6 @@ class Site(Shard):
             q: lookup.group_queue(self.view, "g", "t", q).floor_offset if unfinished else 0 for q in self.stream()
         }
         return ids(run for queue, start in starts.items() for run in lookup.browse(self.view, "t", queue, start, 999))
-
-
-def batch(key):
-    return Batch("t", 0, 1, 1, 0, 10, 0, key_hashes=(key,))
 
 
 def ids(runs):

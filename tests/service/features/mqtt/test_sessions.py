@@ -2,98 +2,35 @@
 
 import asyncio
 import time
-from dataclasses import replace
 from types import SimpleNamespace
 
 import aiohttp
 import pytest
 
-from tallymq.proto.access_keys import digest_of, generate_key
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.refusals import Error
-from tallymq.service.config.settings import Address
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
-from tallymq.service.features.mqtt import FEATURE, hub, keeper, leftovers, outbox, publisher
+from tallymq.service.features.mqtt import hub, keeper, leftovers, outbox, publisher
 from tallymq.service.features.mqtt.front import connection
-from tallymq.service.features.mqtt.front.front import MqttFront
 from tallymq.service.features.mqtt.front.packets import Kind
 from tallymq.service.features.mqtt.front.reasons import Reason
 from tallymq.service.features.mqtt.front.wire import Property
 from tallymq.service.features.mqtt.model import Publication
 from tallymq.service.features.mqtt.store import StoredWill, Will, shared_group
 from tallymq.txn.consumption.group_options import expires_after_ms
-from tallymq.txn.model.access import AccessKey, AuthMode, Grant
+from tallymq.txn.model.access import Grant
 from tallymq.txn.model.commands import CloseMqttSession, DropMqttServer, SaveMqttSession, UpdateGroup
 from tallymq.txn.model.draft import decode
-from tallymq.txn.model.keys import GROUPS, MQTT, end_of
+from tallymq.txn.model.keys import GROUPS, MQTT
 from tallymq.txn.model.types import GroupOptions
 from tallymq.txn.mqtt import layout
 from tallymq.txn.queries import lookup
-from tests.service.features.mqtt.raw import SECONDS, Raw, connect_packet, publish_packet, subscribe_packet
-from tests.service.running import running
-from tests.support.operations import admin_of
-from tests.support.ports import free_port
+from tests.service.features.mqtt.raw import SECONDS, connect_packet, publish_packet, subscribe_packet
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
-
-
-class World:
-    def __init__(self, node, ports):
-        self.node, self.ports, self.clients = node, ports, []
-        self.core, self.admin, self.metadata = node.parts.core, admin_of(node.parts.broker), node.parts.cluster.metadata
-
-    @property
-    def store(self):
-        return self.node.parts.features.loops[FEATURE]._store
-
-    async def open(self, at=0):
-        self.clients.append(await Raw.open(self.ports[at]))
-        return self.clients[-1]
-
-    async def connect(self, client_id="", at=0, **options):
-        return await (await self.open(at)).connect(client_id, **options)
-
-    async def subscriber(self, pattern, client_id="", qos=1, **options):
-        client = await self.connect(client_id, **options)
-        assert await client.subscribe(pattern, qos) == qos
-        return client
-
-    async def send(self, name, *payloads):
-        await self.core.simple.send(SYSTEM, [Message(name.partition("/")[0], each, name) for each in payloads])
-
-    def stored(self, prefix):
-        return self.metadata.view.range(prefix, end_of(prefix), 1_000)
-
-    async def user(self, name, *grants):
-        key_id, secret = generate_key()
-        await self.admin.access.create_user(SYSTEM, name, AccessKey(key_id, digest_of(secret)))
-        await self.admin.access.add_grants(SYSTEM, name, [Grant(*each.split()) for each in grants])
-        return key_id, secret
-
-    async def enforce(self):
-        key_id, secret = generate_key()
-        await self.admin.access.set_auth_mode(SYSTEM, AuthMode.ENFORCING, "root", AccessKey(key_id, digest_of(secret)))
-
-
-@pytest.fixture
-async def world(tmp_path):
-    """The second front has no catch-all topic, and takes three connections."""
-    ports = free_port(), free_port()
-    async with running(tmp_path, instant=True, listen_mqtt=f"127.0.0.1:{ports[0]}") as started:
-        await started.create_topic("t")
-        world, address = World(started.node, ports), Address("127.0.0.1", ports[1])
-        features = {**started.node.settings.of_features, "listen_mqtt": address, "mqtt_catch_all": "none"}
-        other = MqttFront(replace(started.node.settings, of_features=features), 3)
-        await other.bind()
-        await other.start(world.core)
-        yield world
-        for client in world.clients:
-            client.close()
-        await other.drain()
-        await other.stop(1)
 
 
 async def test_4_3_3_10_a_repeated_qos_2_publish_is_stored_once_on_any_server(world):

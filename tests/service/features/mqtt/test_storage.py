@@ -19,7 +19,6 @@ from tallymq.service.features.mqtt.store import MqttStore
 from tallymq.txn.model.commands import RetainMqttMessage
 from tallymq.txn.mqtt import layout, retained
 from tests.service.features.mqtt.raw import SECONDS, publish_packet
-from tests.service.features.mqtt.test_sessions import world as world
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long

@@ -4,9 +4,9 @@ import pytest
 
 from tallymq.service.core.access.authorizer import SYSTEM
 from tests.service.features.remoting.raw import Raw
-from tests.service.running import running
 from tests.support.operations import admin_of
 from tests.support.ports import free_port
+from tests.support.service.running import running
 
 
 @pytest.fixture
@@ -31,11 +31,6 @@ async def node(tmp_path, port, settings):
         await topics.create_topic(SYSTEM, "orders", 2)
         await topics.create_topic(SYSTEM, "accounts", 4, ordered_by_key=True)
         yield started
-
-
-@pytest.fixture
-def admin(node):
-    return admin_of(node.node.parts.broker)
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.service.features.remoting.front.frames import IS_ONE_WAY, IS_REPLY, JSON, Decoder, encode
-from tests.service.running import SECONDS
+from tests.support.service.running import SECONDS
 
 IDS = count()
 

@@ -8,8 +8,8 @@ from structlog.testing import capture_logs
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.features.remoting.front.codes import Code, Reply
 from tallymq.txn.queries.transactions import Listed, listing
-from tests.service.features.remoting.test_producing import COMMIT, HALF, ROLLBACK, decide
-from tests.service.running import SECONDS
+from tests.support.service.rocketmq import COMMIT, HALF, ROLLBACK, decide
+from tests.support.service.running import SECONDS
 from tests.support.waiting import until
 
 UNKNOWN = 0

@@ -23,10 +23,9 @@ from tallymq.service.features.remoting.front.signatures import signed_content
 from tallymq.txn.model.access import AccessKey, Grant
 from tests.service.core.identity.support import Users
 from tests.service.features.remoting.raw import Raw, stored_in
-from tests.service.features.remoting.test_producing import COMMIT, HALF, decide
-from tests.service.fronts.rocketmq.test_security import CONSUME, PUBLISH, new_user
-from tests.service.running import SECONDS, running
 from tests.support.operations import admin_of
+from tests.support.service.rocketmq import COMMIT, CONSUME, HALF, PUBLISH, decide, new_user
+from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 LARGE = bytes(range(256)) * 1_000

@@ -22,8 +22,8 @@ from tallymq.service.features.remoting.operations import OPERATIONS
 from tallymq.txn.model.commands import TrimQueue, UpdateGroup
 from tallymq.txn.model.types import GroupOptions
 from tests.service.features.remoting.raw import Raw, stored_in
-from tests.service.running import SECONDS, batch
 from tests.support.ports import free_port
+from tests.support.service.running import SECONDS, batch
 from tests.support.waiting import until
 
 

@@ -9,8 +9,7 @@ from tallymq.service.features.remoting.front.frames import BINARY
 from tallymq.txn.model.access import Grant
 from tests.service.core.identity.support import Users
 from tests.service.features.remoting.raw import properties_text, stored_in
-from tests.service.features.remoting.test_producing import COMMIT, HALF
-from tests.service.fronts.rocketmq.test_security import new_user
+from tests.support.service.rocketmq import COMMIT, HALF, new_user
 
 LANGUAGE_AT, GO_NUMBER = 10, 9
 

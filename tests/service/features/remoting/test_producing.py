@@ -21,14 +21,9 @@ from tallymq.service.features.remoting.front.incoming import Origin, Sent, messa
 from tallymq.service.features.remoting.front.outgoing import OMITTED
 from tests.service.features.remoting.raw import batch_of, naming, stored_in
 from tests.service.fronts.rocketmq import support as grpc_front
+from tests.support.service.rocketmq import COMMIT, HALF, ROLLBACK, decide
 
-HALF = {"TRAN_MSG": "true", "PGROUP": "shop", "CHECK_IMMUNITY_TIME_IN_SECONDS": "1"}
-COMMIT, ROLLBACK = 8, 12
 COMPRESSORS = {0x1: zlib.compress, 0x301: zlib.compress, 0x101: lz4.frame.compress, 0x201: zstandard.compress}
-
-
-async def decide(client, sent, decision):
-    return await client.call(Code.END_TRANSACTION, **naming(sent), commitOrRollback=decision)
 
 
 async def test_a_route_names_the_address_that_was_dialled_and_the_real_queues(client, port):

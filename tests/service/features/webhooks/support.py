@@ -8,9 +8,9 @@ from tallymq.proto.broker_logic.groups import GroupSettings
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.webhooks.admin import WebhookSettings
-from tests.service.running import SECONDS, running
 from tests.support.operations import admin_of
 from tests.support.receiver import SECRET
+from tests.support.service.running import SECONDS, running
 
 ANONYMOUS = Principal()
 ATTEMPTS = 3

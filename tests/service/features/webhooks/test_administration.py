@@ -18,12 +18,12 @@ from tallymq.service.features.webhooks.assignment import Assigner, Status
 from tallymq.service.features.webhooks.model import Run
 from tallymq.service.features.webhooks.worker import Worker
 from tallymq.txn.model.access import Grant
-from tests.service.core.audit.test_recording import flushed
 from tests.service.core.identity.support import Users
 from tests.service.features.webhooks.support import eventually, webhook_node
 from tests.service.gateway.linked import as_peer, linked, unstarted
 from tests.support.operations import admin_of
 from tests.support.receiver import OTHER_SECRET, SECRET, Receiver
+from tests.support.service.access import flushed
 from tests.support.waiting import until
 
 ANN = Principal("ann")

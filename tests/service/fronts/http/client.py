@@ -14,8 +14,8 @@ import aiohttp
 from yarl import URL
 
 from tallymq.proto.refusals import BY_NAME
-from tests.service.running import SECONDS, Running, running
 from tests.support.certificates import Authority
+from tests.support.service.running import SECONDS, Running, running
 
 
 class Reply(NamedTuple):

@@ -7,7 +7,7 @@ import time
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.service.fronts.http.admin import ADMIN_ROUTES
 from tests.service.fronts.http.client import Http
-from tests.service.running import SECONDS, batch, bodies
+from tests.support.service.running import SECONDS, batch, bodies
 
 FIRST_ID = "ffffffffffffff07" + "00000001" + "00000000"
 IDENTITY = messaging_pb2.FrameIdentity(instance=0xFFFFFFFFFFFFFF07, sequence=1)

@@ -9,8 +9,8 @@ import json
 import pytest
 
 from tallymq.service.fronts.http.json_text import DEPTH_MAX, as_json
-from tests.service.core.simple.test_decompression import compressed, publish_records
 from tests.service.fronts.http.client import Http
+from tests.support.service.publishing import compressed, publish_records
 from tests.support.waiting import until
 
 PUBLISH = "POST /v1/topics/orders/messages"

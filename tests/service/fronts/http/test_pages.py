@@ -17,9 +17,9 @@ from tallymq.service.fronts.http import server
 from tallymq.service.fronts.http.front import HttpFront
 from tallymq.service.fronts.http.pages import Pages
 from tests.service.fronts.http.client import exchange, problem_in, tls_options
-from tests.service.running import Running
 from tests.support.certificates import Authority
 from tests.support.ports import free_port
+from tests.support.service.running import Running
 
 HEALTH = b"GET /health HTTP/1.1\r\nHost: here\r\n\r\n"
 

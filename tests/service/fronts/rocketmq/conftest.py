@@ -4,8 +4,8 @@ import pytest
 
 from tallymq.service.core.access.authorizer import SYSTEM
 from tests.service.fronts.rocketmq.support import Client
-from tests.service.running import running
 from tests.support.operations import admin_of
+from tests.support.service.running import running
 
 
 @pytest.fixture
@@ -22,11 +22,6 @@ async def node(tmp_path, settings):
         await topics.create_topic(SYSTEM, "orders", 2)
         await topics.create_topic(SYSTEM, "accounts", 2, ordered_by_key=True)
         yield started
-
-
-@pytest.fixture
-def admin(node):
-    return admin_of(node.node.parts.broker)
 
 
 @pytest.fixture

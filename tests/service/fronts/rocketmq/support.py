@@ -8,7 +8,7 @@ from itertools import count
 from tallymq.proto import rocketmq_pb2 as pb
 from tallymq.service.fronts.rocketmq.calls import SERVICE
 from tallymq.service.fronts.rocketmq.messages import duration
-from tests.service.running import SECONDS
+from tests.support.service.running import SECONDS
 
 ENDPOINTS = pb.Endpoints(scheme=3, addresses=[pb.Address(host="balancer.test", port=8081)])
 NUMBERS = count()

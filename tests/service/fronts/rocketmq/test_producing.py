@@ -16,10 +16,10 @@ from tallymq.service.fronts.rocketmq.messages import BODY_BYTES_MAX, PROPERTIES_
 from tallymq.service.fronts.rocketmq.service import NOT_SERVED
 from tallymq.txn.model.types import MACHINE_VERSION_11
 from tallymq.txn.queries.cross_shard import recorded_version
-from tests.service.bootstrapped import MEMBERS, settle
 from tests.service.fronts.rocketmq.support import ENDPOINTS, Client, half, message, named, next_check
-from tests.service.running import SECONDS, error_info, running
 from tests.support.instant_host import InstantHost
+from tests.support.service.bootstrapped import MEMBERS, settle
+from tests.support.service.running import SECONDS, error_info, running
 from tests.support.waiting import until
 
 IN_AN_HOUR = timestamp(int(time.time() + 3_600) * 1_000)

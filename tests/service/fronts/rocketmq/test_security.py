@@ -10,30 +10,19 @@ import pytest
 
 from tallymq.proto import admin_pb2
 from tallymq.proto import rocketmq_pb2 as pb
-from tallymq.proto.access_keys import digest_of, generate_key
+from tallymq.proto.access_keys import generate_key
 from tallymq.service.auth.certificates import self_signed
 from tallymq.service.config.loading import load
 from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets, open_secrets
-from tallymq.txn.model.access import AccessKey, Grant
 from tests.service.core.identity.support import Users
 from tests.service.fronts.rocketmq.support import ENDPOINTS, Client, half, handle_of, message, named, next_check, signed
-from tests.service.running import SECONDS, error_info, running
 from tests.support.operations import admin_of
 from tests.support.ports import free_port
-
-PUBLISH = Grant("publish", "topic", "orders")
-CONSUME = (Grant("consume", "topic", "orders"), Grant("consume", "consumer_group", "readers"))
-
-
-async def new_user(admin, name, *grants, signing=True):
-    key_id, secret = generate_key()
-    await admin.access.create_user(SYSTEM, name, AccessKey(key_id, digest_of(secret)), secret if signing else "")
-    if grants:
-        await admin.access.add_grants(SYSTEM, name, grants)
-    return f"{key_id}:{secret}"
+from tests.support.service.rocketmq import CONSUME, PUBLISH, new_user
+from tests.support.service.running import SECONDS, error_info, running
 
 
 async def test_only_a_recent_signature_with_the_secret_of_a_signing_key_is_accepted(node, admin):

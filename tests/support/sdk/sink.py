@@ -1,4 +1,4 @@
-"""Fixtures: a database of each kind whose defaults would mislead a sink that relied on them."""
+"""A database of each kind whose defaults would mislead a sink that relied on them, and a sink to run on it."""
 
 import contextlib
 import os
@@ -14,10 +14,11 @@ from tallymq.sink.drivers import driver_of
 from tallymq.sink.handler import Sink
 from tallymq.sink.readings import ValueOptions
 from tallymq.sink.targets import Statements, Table
-from tests.sdk.adapters import delivered, mariadb_bank, postgres_bank, sqlite_bank
-from tests.sdk.relay.conftest import Db
+from tests.support.sdk.adapters import delivered, mariadb_bank, postgres_bank, sqlite_bank
+from tests.support.sdk.relay import Db
 from tests.support.servers import MariaDb, MySql, Postgres
 
+CREDIT = "UPDATE wallet SET balance = balance + :amount WHERE id = :to"
 SERVER_ZONE = "America/New_York"
 MODES = {
     "mariadb": "EMPTY_STRING_IS_NULL,TIME_ROUND_FRACTIONAL,ALLOW_INVALID_DATES,NO_BACKSLASH_ESCAPES",
@@ -36,9 +37,9 @@ def on(*products):
     return pytest.mark.parametrize("product", [pytest.param(each, marks=MARKS[each]) for each in products or MARKS])
 
 
-@pytest.fixture(scope="module")
-def databases(tmp_path_factory):
-    """Return a function that returns a product's database. A server starts when it is first asked for."""
+@contextlib.contextmanager
+def misleading_databases(tmp_path_factory):
+    """Yield a function that returns a product's database. A server starts when it is first asked for."""
     started = {}
 
     def database(product):

@@ -12,7 +12,7 @@ from tallymq.txn.model.outcomes import OperationBegun
 from tallymq.txn.model.types import STATE_MACHINE_VERSION_RECORDED, OperationStage, View
 from tallymq.txn.queries import cross_shard, lookup
 from tests.service.bad_admin_requests import join_request
-from tests.service.running import SECONDS, Running
+from tests.support.service.running import SECONDS, Running
 
 MEMBERS = ",".join(f"node-{number}=127.0.0.1:7{number}71/127.0.0.1:7{number}70" for number in (1, 2, 3))
 TOKEN = Token("node-4", b"\2" * 32, b"", is_tls=False)

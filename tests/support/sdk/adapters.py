@@ -21,11 +21,12 @@ import psycopg2
 import psycopg_pool
 import pymysql
 import sqlalchemy
-from sqlalchemy.ext.asyncio import AsyncConnection, AsyncSession, async_sessionmaker, create_async_engine
-from sqlalchemy.orm import Session, sessionmaker
+from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
+from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, Message, Tally
 from tallymq.databases.schema import statements, table_names
+from tests.support.sdk import drivers
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 
@@ -105,6 +106,18 @@ def postgres_bank(server: Postgres) -> Bank:
 def mariadb_bank(server: MariaDb) -> Bank:
     settings = {"host": "127.0.0.1", "port": server.port, "user": "root", "database": "bank"}
     return Bank("mysql", lambda: pymysql.connect(**settings), port=server.port)
+
+
+def bank_of(request: Any, tmp_path: Path, name: str) -> Bank:
+    """Return a new bank on the database of an adapter."""
+    if name in drivers.SQLITE:
+        made = sqlite_bank(tmp_path / "bank.db")
+    elif name in (*drivers.POSTGRESQL, "sqlalchemy-session-psycopg2"):
+        made = postgres_bank(request.getfixturevalue("postgres"))
+    else:
+        made = mariadb_bank(request.getfixturevalue("mariadb"))
+    made.prepare()
+    return made
 
 
 @dataclass
@@ -348,37 +361,3 @@ def _sqlalchemy(name: str, bank: Bank) -> Kit:
     blocking = sqlalchemy.create_engine(bank.url(driver))
     sessions = sessionmaker(blocking)
     return Kit(bank, blocking, blocking.connect, on_session, sessions=sessions, closers=[blocking.dispose])
-
-
-SQLITE = ["sqlite3", "aiosqlite", "sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-aiosqlite"]
-POSTGRESQL = [
-    "psycopg",
-    "psycopg2",
-    "psycopg-async",
-    "psycopg-async-pool",
-    "asyncpg",
-    "asyncpg-pool",
-    "sqlalchemy-session-psycopg",
-    "sqlalchemy-async-psycopg",
-    "sqlalchemy-asyncsession-psycopg",
-    "sqlalchemy-asyncsession-asyncpg",
-]
-MYSQL = [
-    "pymysql",
-    "aiomysql",
-    "aiomysql-pool",
-    "sqlalchemy-session-pymysql",
-    "sqlalchemy-asyncsession-aiomysql",
-]
-__all__ = [
-    "MYSQL",
-    "POSTGRESQL",
-    "SQLITE",
-    "AsyncConnection",
-    "AsyncSession",
-    "Bank",
-    "Kit",
-    "Session",
-    "delivered",
-    "make",
-]

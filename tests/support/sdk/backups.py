@@ -12,8 +12,8 @@ import pytest
 
 from tallymq.proto.headers import outbox_id
 from tallymq.relay.table import Table
-from tests.sdk.adapters import Bank
-from tests.sdk.relay.conftest import Db
+from tests.support.sdk.adapters import Bank
+from tests.support.sdk.relay import Db
 
 SERIAL = {
     "sqlite": "INTEGER PRIMARY KEY AUTOINCREMENT",
@@ -66,11 +66,6 @@ class Copies:
 
     def _client(self, program: str) -> list[str]:
         return [self._server.program(program), "--no-defaults", "-h127.0.0.1", f"-P{self._server.port}", "-uroot"]
-
-
-@pytest.fixture
-def copies(request: pytest.FixtureRequest, db: Db, tmp_path: Path) -> Copies:
-    return Copies(request, db, tmp_path)
 
 
 def moved_ids(db: Db) -> list[str]:

@@ -1,3 +1,0 @@
-from tests.cli.conftest import bare
-
-__all__ = ["bare"]
