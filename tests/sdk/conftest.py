@@ -24,7 +24,7 @@ from tests.support.faulty_broker import FaultyBroker
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank
 from tests.support.sdk.brokers import Memory, Place, RealNode
-from tests.support.sdk.driver_params import ASYNC, BY_URL, MARIADB, POSTGRES, USUAL_ADAPTERS, kit_fixture
+from tests.support.sdk.driver_params import ASYNC_CHECKERS, BY_URL, MARIADB, POSTGRES, USUAL_ADAPTERS, kit_fixture
 from tests.support.sdk.nodes import node_with_quick_checks
 from tests.support.servers import MariaDb, Postgres
 from tests.support.tcp_proxy import TcpProxy
@@ -132,7 +132,7 @@ def connection(lilei: Path) -> Iterator[sqlite3.Connection]:
     made.close()
 
 
-@pytest.fixture(params=[pytest.param(name, marks=marks) for name, marks in (BY_URL | ASYNC).items()])
+@pytest.fixture(params=[*(pytest.param(name, marks=marks) for name, marks in BY_URL.items()), *ASYNC_CHECKERS])
 async def database(request, tmp_path):
     """A database with the SDK's tables, for each way in which a checker can reach one."""
     from tests.support.sdk.checks import open_database

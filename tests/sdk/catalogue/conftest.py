@@ -3,7 +3,8 @@ import functools
 import pytest
 
 from tests.compatibility.releases import export
-from tests.sdk.catalogue.processes import SERVERS, Runner
+from tests.sdk.catalogue.processes import Runner
+from tests.support.sdk.drivers import SERVERS
 
 WITHOUT_PUBLISHING_HANDLERS = ("f879a525", "8beba8fb")
 

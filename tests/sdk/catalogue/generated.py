@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from sqlalchemy import event, func, select, text
 
+from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.bridge import unwrapped, wait
-from tests.sdk.catalogue.drivers import DRIVERS
 from tests.sdk.catalogue.programs import DUPLICATE, ORPHAN, Program
 from tests.sdk.catalogue.programs.sqlalchemy import Entry, audit
 
@@ -66,7 +66,7 @@ class Interpreter:
 
     def __init__(self, generated):
         self.generated = generated
-        self.driver = DRIVERS[generated.driver]
+        self.driver = STACKS[generated.driver]
         self.heard = {"index": [], "mail": []}
         self.cursor_numbers = itertools.count()
         self.app = self.early_methods = self.publish = None

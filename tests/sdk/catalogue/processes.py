@@ -7,21 +7,17 @@ import signal
 import subprocess
 import sys
 
-import pytest
-
 from tests.compatibility.releases import python_environment
 from tests.sdk.catalogue import databases
-from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.applications import STACKS
+from tests.support.sdk.driver_params import marks_for
 
 GROUP_SIZE = 3
-SERVERS = {"postgresql": "postgres", "mysql": "mariadb"}
 
 
 def needs_of(driver):
     """Return the marks of a test that uses a driver."""
-    needs = [SERVERS[driver.dialect]] if driver.dialect in SERVERS else []
-    needs += ["mysqlclient"] if driver.module.lower() in {"mysqldb", "mysql"} else []
-    return [getattr(pytest.mark, f"needs_{need}") for need in needs]
+    return marks_for(driver.base.needs)
 
 
 class Runner:
@@ -68,7 +64,7 @@ class Runner:
 
     def observe(self, driver, program, mode, times, **client_options):
         """Run a program, and return what it left behind as a flat dict."""
-        database = self.database(DRIVERS[driver].dialect)
+        database = self.database(STACKS[driver].dialect)
         database.reset()
         request = [driver, program, database.url, mode, times, self._client_options | client_options]
         print(json.dumps(request), file=self._process.stdin, flush=True)

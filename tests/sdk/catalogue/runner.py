@@ -25,8 +25,8 @@ from importlib import import_module
 from django.test.utils import override_settings
 
 from tests.sdk.catalogue import agents
+from tests.sdk.catalogue.applications import STACKS, set_up_django
 from tests.sdk.catalogue.bridge import blocking, spawn, unwrapped, wait
-from tests.sdk.catalogue.drivers import DRIVERS, set_up_django
 from tests.sdk.catalogue.generated import Generated, Interpreter
 from tests.sdk.catalogue.untouched import Untouched
 
@@ -253,7 +253,7 @@ def serve(check):
                 print(flush=True)
                 continue
             name, program, *others = json.loads(line)
-            driver = DRIVERS[name]
+            driver = STACKS[name]
             if isinstance(program, str):
                 run = partial(observe, driver, driver.programs[program], *others)
             else:

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.sdk.catalogue.agents import AGENTS
-from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.generated import Generated
 from tests.sdk.catalogue.refusals import IN_C
 from tests.support.paths import AGENTS_FOLDER
@@ -19,7 +19,7 @@ def transfer(driver, mode, guard):
 
 def faults(bare, traced, guard, modes):
     found = []
-    for driver in DRIVERS.values():
+    for driver in STACKS.values():
         expected = bare.observe(driver.name, transfer(driver, "bare", guard), "bare", 1)
         assert len(expected["messages"]) == 1
         for mode in modes:

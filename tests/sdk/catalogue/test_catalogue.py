@@ -9,7 +9,7 @@ import pytest
 from packaging.version import Version
 
 from tests.compatibility.releases import VERSION_0_2, run_python
-from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import IN_C, REFUSALS, SEE_STATEMENTS, fails_loudly, is_out_of_sight, refusal_of
@@ -33,7 +33,7 @@ class Comparison:
         times = GROUP_SIZE if mode == "group" else 1
         expected = dict(on_bare_driver(self._bare, driver, program, times))
         seen = self.client.observe(driver, program, mode, times, **client_options)
-        if raises := DRIVERS[driver].programs[program].raises:
+        if raises := STACKS[driver].programs[program].raises:
             for each in (expected, seen):
                 each["errors"] = [raises if raises in error else error for error in each["errors"]]
         return [
@@ -50,7 +50,7 @@ class Comparison:
         seen["errors"] = [error if error in each else each for each in seen["errors"]]
         # The runner adds this row to see whether the connection still works.
         seen["table log"] = [row for row in seen.get("table log", ()) if row != ("afterwards",)]
-        rows = self.client.database(DRIVERS[driver].dialect).initial_rows
+        rows = self.client.database(STACKS[driver].dialect).initial_rows
         expected = {"errors": [error] * times, "messages": [], **{f"table {name}": rows[name] for name in rows}}
         return [
             f"{name}: {seen.get(name)}, but a refusal has {value}"
@@ -68,7 +68,7 @@ class Comparison:
 def on_bare_driver(bare, driver, program, times):
     """Return the oracle. A program that fails there by mistake would prove nothing."""
     seen = bare.observe(driver, program, "bare", times)
-    raises = DRIVERS[driver].programs[program].raises
+    raises = STACKS[driver].programs[program].raises
     as_declared = [raises in each for each in seen["errors"]] == [True] * (times if raises else 0)
     assert as_declared, f"{program} is wrong on the bare {driver}: {seen}"
     assert "connection's class" in seen, f"{program} leaves the bare {driver} unusable: {seen}"
@@ -96,11 +96,11 @@ def releases(release, bare):
 def cases(*, rest=None):
     """Return every program on every driver. With `rest`, all but one driver of each program get that mark."""
     drivers_of = defaultdict(list)
-    for driver in DRIVERS.values():
+    for driver in STACKS.values():
         for program in driver.programs.values():
             drivers_of[program.function, program.name].append(driver)
     found = []
-    for driver in DRIVERS.values():
+    for driver in STACKS.values():
         for name, program in driver.programs.items():
             marks = needs_of(driver)
             if rest and driver is not random.Random(f"{SAMPLE_SEED} {name}").choice(drivers_of[program.function, name]):
@@ -110,7 +110,7 @@ def cases(*, rest=None):
 
 
 def modes_of(driver, program):
-    return [mode for mode in DRIVERS[driver].modes if mode != DRIVERS[driver].programs[program].not_in]
+    return [mode for mode in STACKS[driver].modes if mode != STACKS[driver].programs[program].not_in]
 
 
 def check(driver, program, faults_by_mode):
@@ -180,7 +180,7 @@ def test_the_messages_of_a_group_share_a_transaction(current):
 def test_each_refusal_applies_to_a_program():
     applied = {
         refusal_of(name, program, mode)
-        for name, driver in DRIVERS.items()
+        for name, driver in STACKS.items()
         for program in driver.programs
         for mode in driver.modes
     }

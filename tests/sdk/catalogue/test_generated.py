@@ -8,11 +8,12 @@ from hypothesis import find, settings
 from hypothesis import strategies as st
 
 from tests.compatibility.releases import VERSION_0_2
-from tests.sdk.catalogue.drivers import DRIVERS
+from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
 from tests.sdk.catalogue.refusals import IN_C, allowed_errors, fails_loudly, overwrites_index
 from tests.support.releases import RELEASES
+from tests.support.sdk.program_generator import Grammar
 from tests.support.seeds import SAMPLE_SEED
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
@@ -50,17 +51,18 @@ EXAMPLES = (
     # Methods that were bound early
     *(
         Generated(name, "block", "write publish commit savepoint publish undo commit write rollback", binds_early=True)
-        for name, driver in DRIVERS.items()
+        for name, driver in STACKS.items()
         if not driver.kind or (driver.dialect == "sqlite" and driver.kind != "django")
     ),
 )
 
 
-def generate(driver, chance):
+def draw_program(driver, chance):
     # Each program uses only some kinds of steps, which makes a meeting of a few rare steps more likely.
     all_steps = vocabulary(driver)
     chosen = chance.sample(all_steps, chance.randint(2, 6)) + ["commit"] * ("commit" in all_steps)
-    steps = chance.choices(chosen, k=chance.randint(2, STEPS_MAX))
+    grammar = Grammar([(name, 1) for name in chosen], length_min=2, length_max=STEPS_MAX)
+    steps = [step.name for step in grammar.generate(chance)]
     # No release lets a program close its connection before a commit.
     if "commit" in steps and chance.random() < 0.15:
         steps.append("close")
@@ -94,7 +96,7 @@ def observe(runner, program, mode):
 
 
 def is_allowed_refusal(runner, program, seen):
-    initial = runner.database(DRIVERS[program.driver].dialect).initial_rows
+    initial = runner.database(STACKS[program.driver].dialect).initial_rows
     return (
         bool(seen["errors"])
         and all(any(text in error for text in allowed_errors(program)) for error in seen["errors"])
@@ -128,18 +130,18 @@ def fault_of(bare, current, release):
 
 
 @pytest.mark.parametrize(
-    "program", [pytest.param(each, id="-".join(each[:3]), marks=needs_of(DRIVERS[each.driver])) for each in EXAMPLES]
+    "program", [pytest.param(each, id="-".join(each[:3]), marks=needs_of(STACKS[each.driver])) for each in EXAMPLES]
 )
 def test_example(bare, current, program):
     assert observe(current, program, program.mode) == observe(bare, program, "bare") | {"errors": []}
 
 
 @pytest.mark.parametrize("count", [15, pytest.param(500, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in DRIVERS.items()])
+@pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in STACKS.items()])
 def test_generated(fault_of, driver, count):
     chance = random.Random(f"{SAMPLE_SEED} {driver} {count}")
     for _ in range(count):
-        program = generate(DRIVERS[driver], chance)
+        program = draw_program(STACKS[driver], chance)
         if fault := fault_of(program):
             print(program, fault)
             smallest = shrink(program, fault_of)
@@ -160,13 +162,13 @@ def connection_guard_fault(program, bare, current, connection_guard):
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(60, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in DRIVERS.items()])
+@pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in STACKS.items()])
 def test_the_connection_guard_is_right_or_loud(bare, current, connection_guard, driver, count):
     chance = random.Random(f"{SAMPLE_SEED} connection {driver} {count}")
     programs = [each for each in EXAMPLES if each.driver == driver]
-    programs += [generate(DRIVERS[driver], chance) for _ in range(count)]
+    programs += [draw_program(STACKS[driver], chance) for _ in range(count)]
     savepoints = "publish savepoint publish savepoint publish release undo publish savepoint publish undo"
-    programs.append(Generated(driver, "handler", savepoints, binds_early=not DRIVERS[driver].kind))
+    programs.append(Generated(driver, "handler", savepoints, binds_early=not STACKS[driver].kind))
     if driver in ("aiosqlite", "pymysql"):
         programs.append(Generated(driver, "group", "publish write commit", binds_early=True))
     faults = [connection_guard_fault(each, bare, current, connection_guard) for each in programs]

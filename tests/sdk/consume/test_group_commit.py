@@ -10,9 +10,10 @@ import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
 from tallymq._consume.group_commit import GroupCommit
-from tests.support.sdk import adapters, drivers
+from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running, publish
 from tests.support.sdk.adapters import ADD, done, raise_if
+from tests.support.sdk.driver_params import SQLITE_ADAPTERS
 from tests.support.traces import recorded
 from tests.support.waiting import WAIT_S
 
@@ -44,7 +45,7 @@ async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place
     assert (kit.bank.balance(), len(place.transactions())) == (1_095, 3)
 
 
-@pytest.mark.parametrize("kit", drivers.SQLITE, indirect=True)
+@pytest.mark.parametrize("kit", SQLITE_ADAPTERS, indirect=True)
 async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(kit, place, caplog):
     place.create_topic("transfers", 1)
     tally = kit.client(place.url, inbox=kit.sessions or kit.where)

@@ -15,13 +15,20 @@ from tallymq import Message, Retry, Tally
 from tallymq._consume import inbox_outage
 from tallymq.memory import Broker
 from tests.support.nodes import Cluster
-from tests.support.sdk import adapters, drivers
+from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running, publish
 from tests.support.sdk.adapters import ADD, bank_of, done
 from tests.support.sdk.banks import Bank
 from tests.support.sdk.consuming import GIVEN_UP, LONG_LEASE_S, attempts_seen
 from tests.support.sdk.django import DjangoBank
-from tests.support.sdk.driver_params import MARIADB, POSTGRES, USUAL_ADAPTERS
+from tests.support.sdk.driver_params import (
+    MARIADB,
+    MYSQL_ADAPTERS,
+    POSTGRES,
+    POSTGRESQL_ADAPTERS,
+    adapter_params,
+)
+from tests.support.sdk.drivers import SERVERS
 from tests.support.servers import Postgres, Server
 from tests.support.waiting import WAIT_S, until, wait_for
 
@@ -30,12 +37,9 @@ pytestmark = pytest.mark.usefixtures("django_project")
 AWAY = "is unreachable; messages wait"
 ONCE = Retry(1, "1s")
 """A single attempt, so that a wrongly charged attempt dead-letters the message."""
-ADAPTERS = [
-    "sqlite3",
-    "aiosqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in ("psycopg", "psycopg-async", "asyncpg")),
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in ("aiomysql-pool", "sqlalchemy-session-pymysql")),
-]
+ADAPTERS = adapter_params(
+    "sqlite3", "aiosqlite", "psycopg", "psycopg-async", "asyncpg", "aiomysql-pool", "sqlalchemy-session-pymysql"
+)
 
 
 @contextlib.contextmanager
@@ -57,7 +61,7 @@ async def test_a_database_outage_uses_no_attempts(
     request: pytest.FixtureRequest, tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str
 ) -> None:
     bank = bank_of(request, tmp_path, name)
-    fixture = {"sqlite": None, "postgresql": "postgres", "mysql": "mariadb"}[bank.dialect]
+    fixture = SERVERS.get(bank.dialect)
     kit = await adapters.make(name, bank)
     attempts: list[int] = []
 
@@ -114,7 +118,7 @@ def kill_own_connection(dialect: str) -> str:
     return "KILL CONNECTION_ID()" if dialect == "mysql" else "SELECT pg_terminate_backend(pg_backend_pid())"
 
 
-@pytest.mark.parametrize("name", USUAL_ADAPTERS[len(drivers.SQLITE) :])
+@pytest.mark.parametrize("name", adapter_params(*POSTGRESQL_ADAPTERS, *MYSQL_ADAPTERS))
 @pytest.mark.sample(8)
 async def test_a_lost_connection_uses_no_attempt_unless_the_message_always_causes_it(
     request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str

@@ -19,6 +19,7 @@ from tallymq.memory import SimulatedCrash
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import ADD, DUPLICATE, Kit, done, entered
 from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
+from tests.support.sdk.program_generator import Grammar
 from tests.support.waiting import WAIT_S
 
 pytestmark = [
@@ -30,19 +31,12 @@ pytestmark = [
 STEPS = {"publish": 16, "write": 2, "commit": 3, "rollback": 2, "COMMIT": 1, "ROLLBACK": 1, "BEGIN": 0.5}
 STEPS |= {"script": 0.5, "ddl": 0.5, "error": 1, "fatal": 0.5, "raise": 1}
 BLOCKS = {"savepoint": 4, "by hand": 4, "with": 2, "try": 2, "try and roll back": 2}
+CARELESS = Grammar(list(STEPS.items()), length_min=1, length_max=6, blocks=list(BLOCKS.items()))
 FEW = [*range(16), 158]
 """Seed 158 goes on after an error with which SQLite has rolled back."""
 SIZES = [pytest.param(FEW, id="few"), pytest.param(range(16, 250), id="many", marks=pytest.mark.soak)]
 
 kit = kit_fixture(ALL_ADAPTERS)
-
-
-def generate(rng, depth=0):
-    """Return a list of steps, each a name and the steps inside it."""
-    weights = STEPS | BLOCKS if depth < 3 else STEPS
-    names = rng.choices(list(weights), list(weights.values()), k=rng.randint(1, 6 - depth))
-    ending = [("raise", [])] if depth and rng.random() < 0.4 else []
-    return [(name, generate(rng, depth + 1) if name in BLOCKS else []) for name in names] + ending
 
 
 class Program:
@@ -58,7 +52,7 @@ class Program:
         await done(self.kit.run(self.db, text))
 
     async def run(self, steps=None):
-        for name, inside in generate(random.Random(self.seed)) if steps is None else steps:
+        for name, inside in CARELESS.generate(random.Random(self.seed)) if steps is None else steps:
             await (self.block(name, inside) if name in BLOCKS else self.step(name))
 
     async def step(self, name):
@@ -114,7 +108,7 @@ def check_books(place, ask):
     rows = sorted(row[0] for row in ask("SELECT id FROM account WHERE id <> 'it'"))
     sent = sorted(message.text() for message in place.messages("out"))
     seeds = sorted({int(each.partition("-")[0]) for each in set(rows) ^ set(sent)})
-    assert sent == rows, [(seed, generate(random.Random(seed))) for seed in seeds[:3]]
+    assert sent == rows, [(seed, CARELESS.generate(random.Random(seed))) for seed in seeds[:3]]
     assert len(rows) > 3
 
 

@@ -20,11 +20,17 @@ from sqlalchemy.orm import Session, sessionmaker
 from tallymq import AsyncTally, ConfigurationError, Tally
 from tallymq._db.guard.undone import has_undone
 from tallymq.memory import Broker
-from tests.support.sdk import adapters, drivers
+from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import ADD, Bank, Kit, bank_of
 from tests.support.sdk.django import DjangoBank
-from tests.support.sdk.driver_params import MARIADB, POSTGRES
+from tests.support.sdk.driver_params import (
+    MARIADB,
+    MYSQL_ADAPTERS,
+    POSTGRES,
+    SQLITE_ADAPTERS,
+    adapter_params,
+)
 from tests.support.sdk.statements import AFTER, TAKE, UNDOES
 from tests.support.servers import Postgres
 
@@ -33,23 +39,15 @@ pytestmark = pytest.mark.usefixtures("django_project")
 DEADLOCKS = "INSERT INTO account VALUES ('other', 0)"
 CONNECTION = "sqlalchemy-connection-"
 """The prefix of adapters that use a SQLAlchemy connection instead of a session."""
-NAMES = [
-    *drivers.SQLITE,
-    CONNECTION + "pysqlite",
-    "sqlalchemy-async-aiosqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in (*drivers.MYSQL, CONNECTION + "pymysql")),
-]
+NAMES = adapter_params(
+    *SQLITE_ADAPTERS, CONNECTION + "pysqlite", "sqlalchemy-async-aiosqlite", *MYSQL_ADAPTERS, CONNECTION + "pymysql"
+)
 Undo = Callable[[], str]
 
 
 @pytest.fixture(params=NAMES)
 async def kit(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Kit]:
-    if request.param.endswith("sqlite") or request.param == "sqlite3":
-        bank = adapters.sqlite_bank(tmp_path / "bank.db")
-        bank.prepare()
-    else:
-        bank = bank_of(request, tmp_path, drivers.MYSQL[0])
-    made = await adapters.make(request.param, bank)
+    made = await adapters.make(request.param, bank_of(request, tmp_path, request.param))
     yield replace(made, sessions=None) if request.param.startswith(CONNECTION) else made
     await made.close()
 

@@ -9,9 +9,10 @@ from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.sql import pruning
 from tallymq.memory import Broker
-from tests.support.sdk import adapters, drivers
+from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import ADD, delivered, done, entered
+from tests.support.sdk.driver_params import MYSQL_ADAPTERS
 from tests.support.waiting import WAIT_S
 
 pytestmark = pytest.mark.needs_mariadb
@@ -34,7 +35,7 @@ def broker():
         yield made
 
 
-@pytest.fixture(params=drivers.MYSQL)
+@pytest.fixture(params=MYSQL_ADAPTERS)
 async def kit(request, bank):
     made = await adapters.make(request.param, bank)
     yield made

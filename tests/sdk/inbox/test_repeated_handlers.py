@@ -10,15 +10,16 @@ from tallymq._base.records import HEADERS_MAX, outgoing
 from tallymq._inbox.causes import Cause
 from tallymq.proto.headers import derived_id
 from tallymq.proto.messaging_pb2 import Record
-from tests.support.sdk import adapters, drivers
+from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import ADD, bank_of, entered
 from tests.support.sdk.banks import balance
+from tests.support.sdk.driver_params import SQLITE_ADAPTERS
 from tests.support.waiting import WAIT_S, until
 
 
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
-@pytest.mark.parametrize("name", drivers.SQLITE)
+@pytest.mark.parametrize("name", SQLITE_ADAPTERS)
 @pytest.mark.sample(2, rest="long")
 async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
     request, tmp_path, place, path, caplog, name, mode, group_commit

@@ -204,7 +204,7 @@ def main():
     for line in sys.stdin:
         name, url = json.loads(line)
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
-        run = asyncio.run if "async" in name or "aio" in name else finish
+        run = asyncio.run if SETUPS[name].driver.is_async else finish
         try:
             seen = run(observe(SETUPS[name], url))
         except Exception:  # noqa: BLE001 - the test shows it

@@ -14,6 +14,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from tallymq._db import sources
+from tests.support.sdk.drivers import DRIVERS, Driver
 
 SERIALIZABLE = "serializable"
 MYSQL_SERIALIZABLE = "SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE"
@@ -57,12 +58,13 @@ class App:
 
 @dataclass(frozen=True)
 class Setup:
-    dialect: str
+    driver: Driver
     make: Callable
     """Makes the App from the database's URL."""
     isolation: str = ""
     """The level that PostgreSQL must report inside blocks and handlers."""
     needs: tuple[str, ...] = ()
+    """What it needs besides its driver."""
     hidden: tuple[str, ...] = ()
     """Modules that the interpreter must not find."""
     refused: str = ""
@@ -258,16 +260,19 @@ async def by_url(make, url):
     return app
 
 
-def rows(name, dialect, make, variants, **common):
+def rows(driver, make, variants, *, prefix="", **common):
     """Return one Setup per variant. A variant's keys set fields of Setup, or else are passed to `make`."""
     for label, options in variants.items():
         fields = {key: value for key, value in options.items() if key in Setup.__dataclass_fields__}
         arguments = {key: value for key, value in options.items() if key not in fields}
-        yield f"{name}-{label}", Setup(dialect, partial(make, **arguments), **common | fields)
+        yield f"{prefix}{driver}-{label}", Setup(DRIVERS[driver], partial(make, **arguments), **common | fields)
+
+
+def engine_rows(driver, variants):
+    return rows(driver, partial(sqlalchemy, DRIVERS[driver].sqlalchemy), variants, prefix="sqlalchemy-")
 
 
 PYTHON314 = {"needs": ("python314",)}
-MYSQLCLIENT = {"needs": ("mysqlclient",)}
 STRICT = {"isolation": SERIALIZABLE}
 SQLITE = {
     "default": {},
@@ -328,33 +333,33 @@ DJANGO_POSTGRESQL = {"serializable": {"isolation_level": "SERIALIZABLE", "max_ag
 DJANGO_PSYCOPG = {**DJANGO_POSTGRESQL, "pool": {"pool": {"min_size": 1}, "server_side_binding": True}}
 DJANGO_MYSQL = {"serializable": {"isolation_level": SERIALIZABLE}}
 ONLY_PSYCOPG2 = {"hidden": ("psycopg", "asyncpg")}
-ONLY_MYSQLCLIENT = {"hidden": ("pymysql", "aiomysql"), **MYSQLCLIENT}
+ONLY_MYSQLCLIENT = {"hidden": ("pymysql", "aiomysql")}
 
 SETUPS = dict(
     [
-        *rows("sqlite3", "sqlite", sqlite, SQLITE),
-        *rows("aiosqlite", "sqlite", partial(sqlite, is_async=True), SQLITE),
-        *rows("psycopg", "postgresql", psycopg, {**PSYCOPG, "pool-getconn": {"pool": "getconn"}}),
-        *rows("psycopg-async", "postgresql", partial(psycopg, is_async=True), PSYCOPG),
-        *rows("psycopg2", "postgresql", psycopg2, PSYCOPG2),
-        *rows("psycopg2", "postgresql", partial(by_url, psycopg2), {"url": ONLY_PSYCOPG2}),
-        *rows("asyncpg", "postgresql", asyncpg, ASYNCPG),
-        *rows("pymysql", "mysql", partial(mysql, "pymysql"), BLOCKING_MYSQL),
-        *rows("mysqlclient", "mysql", partial(mysql, "MySQLdb"), BLOCKING_MYSQL, **MYSQLCLIENT),
-        *rows("mysqlclient", "mysql", partial(by_url, partial(mysql, "MySQLdb")), {"url": ONLY_MYSQLCLIENT}),
-        *rows("aiomysql", "mysql", partial(mysql, "aiomysql"), AIOMYSQL),
-        *rows("sqlalchemy-sqlite3", "sqlite", partial(sqlalchemy, "pysqlite"), ENGINE_PYSQLITE),
-        *rows("sqlalchemy-aiosqlite", "sqlite", partial(sqlalchemy, "aiosqlite"), ENGINE_SQLITE),
-        *rows("sqlalchemy-psycopg", "postgresql", partial(sqlalchemy, "psycopg"), ENGINE_POSTGRESQL),
-        *rows("sqlalchemy-psycopg2", "postgresql", partial(sqlalchemy, "psycopg2"), ENGINE_POSTGRESQL | CORE),
-        *rows("sqlalchemy-asyncpg", "postgresql", partial(sqlalchemy, "asyncpg"), ENGINE_POSTGRESQL),
-        *rows("sqlalchemy-pymysql", "mysql", partial(sqlalchemy, "pymysql"), ENGINE_MYSQL),
-        *rows("sqlalchemy-mysqlclient", "mysql", partial(sqlalchemy, "mysqldb"), ENGINE_MYSQL | CORE, **MYSQLCLIENT),
-        *rows("sqlalchemy-aiomysql", "mysql", partial(sqlalchemy, "aiomysql"), ENGINE_MYSQL),
-        *rows("django-sqlite3", "sqlite", django, DJANGO_SQLITE),
-        *rows("django-psycopg", "postgresql", django, DJANGO_PSYCOPG),
-        *rows("django-psycopg2", "postgresql", django, DJANGO_POSTGRESQL, **ONLY_PSYCOPG2),
-        *rows("django-mysqlclient", "mysql", django, DJANGO_MYSQL, **ONLY_MYSQLCLIENT),
-        *rows("django-pymysql", "mysql", partial(django, as_mysqldb=True), DJANGO_MYSQL, hidden=("MySQLdb",)),
+        *rows("sqlite3", sqlite, SQLITE),
+        *rows("aiosqlite", partial(sqlite, is_async=True), SQLITE),
+        *rows("psycopg", psycopg, {**PSYCOPG, "pool-getconn": {"pool": "getconn"}}),
+        *rows("psycopg-async", partial(psycopg, is_async=True), PSYCOPG),
+        *rows("psycopg2", psycopg2, PSYCOPG2),
+        *rows("psycopg2", partial(by_url, psycopg2), {"url": ONLY_PSYCOPG2}),
+        *rows("asyncpg", asyncpg, ASYNCPG),
+        *rows("pymysql", partial(mysql, "pymysql"), BLOCKING_MYSQL),
+        *rows("mysqlclient", partial(mysql, "MySQLdb"), BLOCKING_MYSQL),
+        *rows("mysqlclient", partial(by_url, partial(mysql, "MySQLdb")), {"url": ONLY_MYSQLCLIENT}),
+        *rows("aiomysql", partial(mysql, "aiomysql"), AIOMYSQL),
+        *engine_rows("sqlite3", ENGINE_PYSQLITE),
+        *engine_rows("aiosqlite", ENGINE_SQLITE),
+        *engine_rows("psycopg", ENGINE_POSTGRESQL),
+        *engine_rows("psycopg2", ENGINE_POSTGRESQL | CORE),
+        *engine_rows("asyncpg", ENGINE_POSTGRESQL),
+        *engine_rows("pymysql", ENGINE_MYSQL),
+        *engine_rows("mysqlclient", ENGINE_MYSQL | CORE),
+        *engine_rows("aiomysql", ENGINE_MYSQL),
+        *rows("sqlite3", django, DJANGO_SQLITE, prefix="django-"),
+        *rows("psycopg", django, DJANGO_PSYCOPG, prefix="django-"),
+        *rows("psycopg2", django, DJANGO_POSTGRESQL, prefix="django-", **ONLY_PSYCOPG2),
+        *rows("mysqlclient", django, DJANGO_MYSQL, prefix="django-", **ONLY_MYSQLCLIENT),
+        *rows("pymysql", partial(django, as_mysqldb=True), DJANGO_MYSQL, prefix="django-", hidden=("MySQLdb",)),
     ]
 )

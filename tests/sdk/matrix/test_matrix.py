@@ -12,15 +12,14 @@ from tests.sdk.matrix.program import BINARY
 from tests.sdk.matrix.setups import SETUPS
 from tests.support.paths import PYTHON314, ROOT
 from tests.support.sdk import adapters
+from tests.support.sdk.driver_params import ALL_ADAPTERS, marks_for
+from tests.support.sdk.drivers import DRIVERS, driver_of
 
 pytestmark = pytest.mark.long
 
-SERVERS = {"sqlite": (), "postgresql": ("postgres",), "mysql": ("mariadb",)}
-
 
 def marks(setup):
-    server = SERVERS[setup.dialect]
-    return [getattr(pytest.mark, f"needs_{need}") for need in server + setup.needs]
+    return marks_for(setup.driver.needs + setup.needs)
 
 
 def cases(*, refused):
@@ -52,15 +51,7 @@ def observe():
 
 @pytest.fixture
 def database(name, request, tmp_path):
-    dialect = SETUPS[name].dialect
-    if dialect == "sqlite":
-        made = adapters.sqlite_bank(tmp_path / "bank.db")
-    elif dialect == "postgresql":
-        made = adapters.postgres_bank(request.getfixturevalue("postgres"))
-    else:
-        made = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
-    made.prepare()
-    return made
+    return adapters.bank_of(request, tmp_path, SETUPS[name].driver.name)
 
 
 @pytest.mark.parametrize("name", cases(refused=False))
@@ -81,3 +72,8 @@ def test_a_setting_that_cannot_roll_back_is_refused_before_anything_changes(name
     refusals = observe(name, database)["refusals"]
     assert [SETUPS[name].refused in each for each in refusals] == [True, True], refusals
     assert database.balance() == 1000
+
+
+def test_every_driver_has_a_setup_and_an_adapter():
+    assert {setup.driver.name for setup in SETUPS.values()} == set(DRIVERS)
+    assert {driver_of(each.values[0]).name for each in ALL_ADAPTERS} == set(DRIVERS)

@@ -14,18 +14,19 @@ import pytest
 
 from tallymq import ConfigurationError, Tally
 from tallymq.memory import Broker
-from tests.support.sdk import adapters, drivers
+from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import Kit, bank_of
+from tests.support.sdk.driver_params import POSTGRESQL_ADAPTERS, SQLITE_ADAPTERS
 from tests.support.sdk.statements import AFTER, TAKE
 from tests.support.waiting import WAIT_S
 
 CONNECTION = "sqlalchemy-connection-"
 AUTOCOMMIT = "psycopg-autocommit"
 NAMES = [
-    *drivers.SQLITE,
+    *SQLITE_ADAPTERS,
     CONNECTION + "pysqlite",
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in (*drivers.POSTGRESQL, AUTOCOMMIT)),
+    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in (*POSTGRESQL_ADAPTERS, AUTOCOMMIT)),
     *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in ("pymysql", "aiomysql")),
 ]
 

@@ -42,9 +42,7 @@ async def publish(kit: Kit, tally: object, body: object) -> None:
 
 
 def only(*names):
-    return pytest.mark.parametrize(
-        "kit", [each for each in ALL_ADAPTERS if getattr(each, "values", [each])[0] in names], indirect=True
-    )
+    return pytest.mark.parametrize("kit", [each for each in ALL_ADAPTERS if each.values[0] in names], indirect=True)
 
 
 async def end(db, verb):

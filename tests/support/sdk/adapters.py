@@ -26,7 +26,7 @@ from sqlalchemy.orm import sessionmaker
 
 from tallymq import AsyncTally, Message, Tally
 from tallymq.databases.schema import statements, table_names
-from tests.support.sdk import drivers
+from tests.support.sdk.drivers import driver_of
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import wait_for
 
@@ -110,9 +110,10 @@ def mariadb_bank(server: MariaDb) -> Bank:
 
 def bank_of(request: Any, tmp_path: Path, name: str) -> Bank:
     """Return a new bank on the database of an adapter."""
-    if name in drivers.SQLITE:
+    dialect = driver_of(name).dialect
+    if dialect == "sqlite":
         made = sqlite_bank(tmp_path / "bank.db")
-    elif name in (*drivers.POSTGRESQL, "sqlalchemy-session-psycopg2"):
+    elif dialect == "postgresql":
         made = postgres_bank(request.getfixturevalue("postgres"))
     else:
         made = mariadb_bank(request.getfixturevalue("mariadb"))
@@ -352,7 +353,7 @@ async def _pool(name: str, bank: Bank) -> Kit:
 
 def _sqlalchemy(name: str, bank: Bank) -> Kit:
     kind, driver = name.split("-")[1:]
-    if driver in {"asyncpg", "aiosqlite", "aiomysql"} or kind in {"async", "asyncsession"}:
+    if driver_of(name).is_async:
         engine = create_async_engine(bank.url(driver))
         maker = async_sessionmaker(engine)
         if kind == "async":

@@ -53,7 +53,7 @@ def make_tables(connection: Any, dialect: str) -> None:
 
 @asynccontextmanager
 async def open_database(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Database]:
-    """Make the database that a parameter from `BY_URL` or `ASYNC` names."""
+    """Make the database that a parameter from `BY_URL` or `ASYNC_CHECKERS` names."""
     if request.param not in BY_URL:
         bank = bank_of(request, tmp_path, request.param)
         make_tables(bank.connect(), bank.dialect)

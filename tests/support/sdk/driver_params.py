@@ -2,23 +2,41 @@
 
 import pytest
 
-from tests.support.sdk import drivers
+from tests.support.sdk.drivers import driver_of
 
-USUAL_ADAPTERS = [
-    *drivers.SQLITE,
-    *(pytest.param(name, marks=pytest.mark.needs_postgres) for name in drivers.POSTGRESQL),
-    *(pytest.param(name, marks=pytest.mark.needs_mariadb) for name in drivers.MYSQL),
+
+def marks_for(needs):
+    return [getattr(pytest.mark, f"needs_{need}") for need in needs]
+
+
+def adapter_params(*names):
+    return [pytest.param(name, marks=marks_for(driver_of(name).needs)) for name in names]
+
+
+SQLITE_ADAPTERS = ["sqlite3", "aiosqlite", "sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-aiosqlite"]
+POSTGRESQL_ADAPTERS = [
+    "psycopg",
+    "psycopg2",
+    "psycopg-async",
+    "psycopg-async-pool",
+    "asyncpg",
+    "asyncpg-pool",
+    "sqlalchemy-session-psycopg",
+    "sqlalchemy-async-psycopg",
+    "sqlalchemy-asyncsession-psycopg",
+    "sqlalchemy-asyncsession-asyncpg",
 ]
-ALL_ADAPTERS = [
-    *USUAL_ADAPTERS,
-    pytest.param("sqlalchemy-session-psycopg2", marks=pytest.mark.needs_postgres),
-    pytest.param("mysqlclient", marks=[pytest.mark.needs_mariadb, pytest.mark.needs_mysqlclient]),
+MYSQL_ADAPTERS = [
+    "pymysql",
+    "aiomysql",
+    "aiomysql-pool",
+    "sqlalchemy-session-pymysql",
+    "sqlalchemy-asyncsession-aiomysql",
 ]
-ONE_EACH = [
-    "sqlite3",
-    pytest.param("psycopg", marks=pytest.mark.needs_postgres),
-    pytest.param("pymysql", marks=pytest.mark.needs_mariadb),
-]
+USUAL_ADAPTERS = adapter_params(*SQLITE_ADAPTERS, *POSTGRESQL_ADAPTERS, *MYSQL_ADAPTERS)
+"""Those of the fixture `kit`, unless a file chooses others with `kit_fixture`."""
+ALL_ADAPTERS = [*USUAL_ADAPTERS, *adapter_params("sqlalchemy-session-psycopg2", "mysqlclient")]
+ONE_EACH = adapter_params("sqlite3", "psycopg", "pymysql")
 """One adapter per database, for tests that do not depend on the driver."""
 POSTGRES = pytest.param("postgresql", marks=pytest.mark.needs_postgres)
 MARIADB = pytest.param("mysql", marks=pytest.mark.needs_mariadb)
@@ -30,17 +48,17 @@ BY_URL = {
     "sqlalchemy-postgresql": pytest.mark.needs_postgres,
     "sqlalchemy-mysql": pytest.mark.needs_mariadb,
 }
-ASYNC = {
-    "aiosqlite": (),
-    "psycopg-async": pytest.mark.needs_postgres,
-    "asyncpg": pytest.mark.needs_postgres,
-    "aiomysql": pytest.mark.needs_mariadb,
-    "sqlalchemy-asyncsession-aiosqlite": (),
-    "sqlalchemy-async-psycopg": pytest.mark.needs_postgres,
-    "sqlalchemy-asyncsession-asyncpg": pytest.mark.needs_postgres,
-    "sqlalchemy-asyncsession-aiomysql": pytest.mark.needs_mariadb,
-}
-"""Connection factories and engines, as made by tests/support/sdk/adapters.py."""
+ASYNC_CHECKERS = adapter_params(
+    "aiosqlite",
+    "psycopg-async",
+    "asyncpg",
+    "aiomysql",
+    "sqlalchemy-asyncsession-aiosqlite",
+    "sqlalchemy-async-psycopg",
+    "sqlalchemy-asyncsession-asyncpg",
+    "sqlalchemy-asyncsession-aiomysql",
+)
+"""The adapters whose connection factories and engines a checker must await."""
 
 
 def kit_fixture(names):

@@ -37,7 +37,7 @@ def program(variant="", *, only="", not_in="", raises="", keeps_all=False, **opt
         raises: A part of the error with which the program, or the commit after it, fails on the bare driver.
         keeps_all: The program never rolls back a message. On the bare driver `publish` then only lists the messages.
             Otherwise it inserts them into a table, which a streamed result or a statement listener would notice.
-        **options: How the application connects. See the driver's class in `drivers.py`.
+        **options: How the application connects. See the driver's class in `applications.py`.
     """
 
     def add(function):

@@ -27,6 +27,7 @@ from sqlalchemy.orm import Session, sessionmaker
 
 from tests.sdk.catalogue.bridge import blocking, spawn, unwrapped, wait
 from tests.sdk.catalogue.programs import execute
+from tests.support.sdk.drivers import DRIVERS, Driver
 
 POSTGRESQL_SETTINGS = (
     "default_transaction_isolation", "default_transaction_read_only", "default_transaction_deferrable", "search_path",
@@ -337,18 +338,25 @@ def set_up_django(apps):
 
 
 @dataclass(frozen=True)
-class Driver:
+class Stack:
+    """A driver, alone or under an ORM."""
+
     name: str
+    base: Driver
     application: type
-    dialect: str
     module: str
+    """The driver's module, or its name in SQLAlchemy or Django."""
     families: str
     """The modules of `programs` that it runs."""
     kind: str = ""
 
     @property
+    def dialect(self):
+        return self.base.dialect
+
+    @property
     def is_async(self):
-        return "async" in self.name or "aio" in self.name
+        return self.base.is_async
 
     @property
     def traits(self):
@@ -370,35 +378,44 @@ class Driver:
         return {each.name: each for each in found}
 
 
-def alchemy(kind, dialect, module):
-    return Driver(f"{kind}_{module}", SqlAlchemy, dialect, module, "sqlalchemy", kind)
+APPLICATIONS = {
+    "sqlite3": (Sqlite, "dbapi sqlite"),
+    "aiosqlite": (Sqlite, "dbapi sqlite"),
+    "psycopg": (Psycopg, "dbapi postgresql psycopg"),
+    "psycopg2": (Psycopg2, "dbapi postgresql psycopg2"),
+    "asyncpg": (Asyncpg, "asyncpg"),
+    "pymysql": (MySql, "dbapi mysql"),
+    "MySQLdb": (MySql, "dbapi mysql"),
+    "aiomysql": (MySql, "dbapi mysql"),
+}
+"""The application and the families of programs for each driver's module."""
+# With the 3, `-k` can select psycopg without psycopg2.
+NAMES = {"psycopg": "psycopg3", "psycopg-async": "psycopg3_async"}
 
 
-DRIVERS = {
+def alone(driver):
+    application, families = APPLICATIONS[driver.module]
+    return Stack(NAMES.get(driver.name, driver.name), driver, application, driver.module, families)
+
+
+def under_sqlalchemy(kind, names):
+    for driver in map(DRIVERS.get, names.split()):
+        yield Stack(f"{kind}_{driver.sqlalchemy}", driver, SqlAlchemy, driver.sqlalchemy, "sqlalchemy", kind)
+
+
+def under_django(name, backend):
+    driver = DRIVERS[name]
+    return Stack(f"django_{driver.dialect}", driver, Django, backend, "django", "django")
+
+
+STACKS = {
     each.name: each
     for each in (
-        Driver("sqlite3", Sqlite, "sqlite", "sqlite3", "dbapi sqlite"),
-        Driver("aiosqlite", Sqlite, "sqlite", "aiosqlite", "dbapi sqlite"),
-        Driver("psycopg3", Psycopg, "postgresql", "psycopg", "dbapi postgresql psycopg"),
-        Driver("psycopg3_async", Psycopg, "postgresql", "psycopg", "dbapi postgresql psycopg"),
-        Driver("psycopg2", Psycopg2, "postgresql", "psycopg2", "dbapi postgresql psycopg2"),
-        Driver("asyncpg", Asyncpg, "postgresql", "asyncpg", "asyncpg"),
-        Driver("pymysql", MySql, "mysql", "pymysql", "dbapi mysql"),
-        Driver("mysqlclient", MySql, "mysql", "MySQLdb", "dbapi mysql"),
-        Driver("aiomysql", MySql, "mysql", "aiomysql", "dbapi mysql"),
-        alchemy("session", "sqlite", "pysqlite"),
-        alchemy("session", "sqlite", "aiosqlite"),
-        alchemy("session", "postgresql", "psycopg"),
-        alchemy("session", "postgresql", "psycopg2"),
-        alchemy("session", "postgresql", "asyncpg"),
-        alchemy("session", "mysql", "pymysql"),
-        alchemy("session", "mysql", "aiomysql"),
-        alchemy("core", "sqlite", "pysqlite"),
-        alchemy("core", "postgresql", "psycopg2"),
-        alchemy("core", "postgresql", "asyncpg"),
-        alchemy("core", "mysql", "mysqldb"),
-        Driver("django_sqlite", Django, "sqlite", "sqlite3", "django", "django"),
-        Driver("django_postgresql", Django, "postgresql", "postgresql", "django", "django"),
-        Driver("django_mysql", Django, "mysql", "mysql", "django", "django"),
+        *map(alone, DRIVERS.values()),
+        *under_sqlalchemy("session", "sqlite3 aiosqlite psycopg psycopg2 asyncpg pymysql aiomysql"),
+        *under_sqlalchemy("core", "sqlite3 psycopg2 asyncpg mysqlclient"),
+        under_django("sqlite3", backend="sqlite3"),
+        under_django("psycopg", backend="postgresql"),
+        under_django("mysqlclient", backend="mysql"),
     )
 }
