@@ -1,3 +1,5 @@
+"""Fixtures: clients and apps on a broker in memory, and Celery's own processes."""
+
 from contextlib import ExitStack, closing
 
 import pytest
@@ -47,6 +49,7 @@ def connect(place, tally):
 
 @pytest.fixture(params=["half", "outbox"])
 def shop_client(request, place, path):
+    """The client of `shop`, in each mode."""
     with Tally(place.url, group="shop", checker=f"sqlite:///{path}", mode=request.param) as made:
         yield made
 

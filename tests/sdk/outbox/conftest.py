@@ -1,4 +1,4 @@
-"""Fixtures: relays that use half messages, and relays that stop at a chosen point."""
+"""Fixtures: relays that use half messages, and relays that stop or die at a chosen point."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Fixtures: a database of each kind with the client's tables, and the intake's steps without a service."""
+"""Fixtures: `tallymq relay` as a process on `db`, and its log."""
 
 import contextlib
 import os

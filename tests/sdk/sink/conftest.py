@@ -1,4 +1,4 @@
-"""Fixtures: the relay's databases, with tables for a sink."""
+"""Fixtures: the relay's databases, with tables for a sink, and `tallymq sink` as a process."""
 
 import contextlib
 import os

@@ -24,10 +24,10 @@ class Order(Base):
 
 
 class Shop:
-    def __init__(self, place, shop_client, sessions):
+    def __init__(self, place, tally, sessions):
         self.sessions = sessions
         self.app = Celery(broker=f"tally+{place.url}", set_as_current=False)
-        self.app.conf.broker_transport_options = {"transactional": Sessions(shop_client, sessions)}
+        self.app.conf.broker_transport_options = {"transactional": Sessions(tally, sessions)}
         self.connection = self.app.connection()
         self.take = consume(self.connection)
 

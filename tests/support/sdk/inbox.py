@@ -1,4 +1,4 @@
-"""Where the tests of the inbox run, and a database that is restored from an older copy."""
+"""Where the tests of the inbox run, a database that is restored from an older copy, and a handler for it."""
 
 import sqlite3
 from contextlib import closing, suppress
