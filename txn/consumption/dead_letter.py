@@ -36,7 +36,7 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejecti
     wanted, gone, dropped = max(command.limit, 1), 0, 0
     ranges = cursor.unhandled
     start = keys.dead_key(cursor_id, 0)
-    for key, dead in draft.range(start, keys.end_of(start[:-8]), wanted, DeadState):
+    for key, dead in draft.range(start, keys.offsets_end(start), wanted, DeadState):
         if dead.time_ms > command.until_ms:
             break
         DEAD_LETTERS.remove(draft, key, dead)
@@ -98,4 +98,4 @@ def reduce(draft: Draft, key: bytes, dead: DeadState, kept: int) -> None:
     usage.put(draft, key, dead, None)
     first_offset, last_offset, kept = span(dead.first_offset, kept)
     rest = replace(dead, first_offset=first_offset, outstanding=bits.pack(kept))
-    usage.put(draft, keys.dead_key(key[1:21], last_offset), None, rest)
+    usage.put(draft, keys.dead_key(key[keys.KEY_CURSOR_ID], last_offset), None, rest)

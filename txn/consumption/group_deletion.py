@@ -99,18 +99,19 @@ def _is_remnant(draft: Draft, group: GroupState, deletion: int) -> bool:
 
 def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
     """Remove a group's cursors and their state. Return the key to resume from, or b"" when none are left."""
-    in_progress = b"" if group.left_from[:1] == keys.CURSORS else group.left_from
-    start = keys.cursor_key(in_progress[1:21]) if in_progress else group.left_from or keys.CURSORS
+    in_progress = b"" if group.left_from[keys.PREFIX] == keys.CURSORS else group.left_from
+    start = keys.cursor_key(in_progress[keys.KEY_CURSOR_ID]) if in_progress else group.left_from or keys.CURSORS
     cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
     left = limit
     for key, cursor in cursors:
-        cursor_id = key[1:]
+        cursor_id = key[keys.AFTER_PREFIX]
         if keys.group_number_of(cursor_id) != group.number:
             continue
         # Usually the group has finished every message. The scans are then skipped, because they would only step over
         # the store's tombstones.
         kinds = OF_GROUP if has_in_flight(cursor) or cursor.dead_letters or cursor.clearing_from else ()
-        left_from, left = remove(draft, cursor_id, kinds, in_progress if in_progress[1:21] == cursor_id else b"", left)
+        resume_at = in_progress if in_progress[keys.KEY_CURSOR_ID] == cursor_id else b""
+        left_from, left = remove(draft, cursor_id, kinds, resume_at, left)
         if left_from:
             return left_from
         draft.delete(key)

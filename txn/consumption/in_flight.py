@@ -78,7 +78,8 @@ def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> 
 
     The values must be keyed by their last offset and must not overlap. They come in ascending order.
     """
-    start, prefix = keys.number_at(start_key, -8), start_key[:-8]
+    start = keys.offset_in(start_key)
+    prefix = start_key[keys.BEFORE_OFFSET]
     # Read the last value first, because usually no other value overlaps the offsets. Bound the scan by the widest span:
     # otherwise, if there is no such value, it could cross millions of tombstones.
     end_key, reach = prefix + keys.number_part(end - 1), prefix + keys.number_part(end - 1 + SPAN_MAX)
@@ -86,10 +87,10 @@ def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> 
     if not last or last[0][1].first_offset > start:
         while start_key < end_key and (pairs := draft.range(start_key, end_key, _CHUNK, kind)):
             for key, state in pairs:
-                yield keys.number_at(key, -8), state
+                yield keys.offset_in(key), state
             start_key = pairs[-1][0] + b"\0"
     if last and last[0][1].first_offset < end:
-        yield keys.number_at(last[0][0], -8), last[0][1]
+        yield keys.offset_in(last[0][0]), last[0][1]
 
 
 def has_in_flight(cursor: CursorState) -> bool:
@@ -102,7 +103,7 @@ def watermark_of(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
     if not has_in_flight(cursor):
         return cursor.next_offset
     start = keys.in_flight_key(cursor_id, 0)
-    first = draft.range(start, keys.end_of(start[:-8]), 1, InFlightRange)
+    first = draft.range(start, keys.offsets_end(start), 1, InFlightRange)
     # A message that was sent back may lie above the cursor; see `offsets`.
     return min(first[0][1].first_offset, cursor.next_offset) if first else cursor.next_offset
 
@@ -147,7 +148,7 @@ def cut_out(draft: Draft, cursor_id: bytes, last_offset: int, in_flight: InFligh
 
 def entries_at(draft: Draft, queue_id: bytes, offset: int) -> Iterator[QueueEntry]:
     """Yield the queue entries, starting with the one that holds `offset`."""
-    until = keys.end_of(keys.entry_key(queue_id, 0)[:-8])
+    until = keys.end_of(keys.ENTRIES + queue_id)
     chunk = 2
     while True:
         pairs = draft.range(keys.entry_key(queue_id, offset), until, chunk, QueueEntry)
@@ -155,5 +156,5 @@ def entries_at(draft: Draft, queue_id: bytes, offset: int) -> Iterator[QueueEntr
             yield entry
         if len(pairs) < chunk:
             return
-        offset = keys.number_at(pairs[-1][0], -8) + 1
+        offset = keys.offset_in(pairs[-1][0]) + 1
         chunk = min(chunk * 4, 256)

@@ -208,11 +208,11 @@ def join_group(draft: Draft, command: JoinGroup) -> Done | Rejection:
             return Rejection.TOPIC_DELETING
         queues[number] = queue
     for number, queue in queues.items():
-        key = keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number))
-        if provisional.position(draft, key[1:]) is None:
+        cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
+        if provisional.position(draft, cursor_id) is None:
             cursor = _new_cursor(draft, command, group, queue, number)
-            draft.put(key, cursor)
-            growth.wake_descendants(draft, key[1:], cursor, queue, 0)
+            draft.put(keys.cursor_key(cursor_id), cursor)
+            growth.wake_descendants(draft, cursor_id, cursor, queue, 0)
     return Done()
 
 
@@ -255,7 +255,7 @@ def _lease_waiting(
             suspect=in_flight.suspect,
             reason=in_flight.reason,
         )
-        runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, outstanding, budget)
+        runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, outstanding, budget)
         if taken == 0:
             break
         if taken == outstanding:
@@ -292,7 +292,7 @@ def _lease_behind(
                 return cursor, found
             wanted = within(in_flight, first, first + count)
             with_it = replace(leased, first_offset=in_flight.first_offset)
-            runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], with_it, wanted, budget)
+            runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], with_it, wanted, budget)
             if taken:
                 cut_out(draft, cursor_id, last_offset, in_flight, taken)
                 put_range(draft, cursor_id, taken, with_it)
@@ -306,12 +306,12 @@ def _lease_behind(
 
 def _due(draft: Draft, cursor_id: bytes) -> Iterator[int]:
     """Yield the last offset of each range whose next attempt is due, most overdue first."""
-    start = keys.waiting_key(cursor_id, 0, 0)
-    end = keys.due_before(start[:-16], draft.stamped_ms)
+    start = keys.waiting_key(cursor_id, due_ms=0, last_offset=0)
+    end = keys.due_before(keys.WAITING + cursor_id, draft.stamped_ms)
     while True:
         due = draft.range(start, end, _CHUNK, Mark)
         for key, _ in due:
-            yield keys.number_at(key, -8)
+            yield keys.offset_in(key)
         if len(due) < _CHUNK:
             return
         start = due[-1][0] + b"\0"
@@ -326,7 +326,7 @@ def _lease_new(
     if wanted <= 0:
         return cursor, []
     leased = replace(stamp, first_offset=start)
-    runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, bits.full(wanted), budget)
+    runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, bits.full(wanted), budget)
     put_range(draft, cursor_id, taken, leased)
     count = taken.bit_count()
     if count:
@@ -351,7 +351,7 @@ def _lease_window(
     passed, total = window.size, 0
     for first, count in bits.runs(window.wanted):
         leased = replace(stamp, first_offset=window.start + first)
-        runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, bits.full(count), budget)
+        runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, bits.full(count), budget)
         put_range(draft, cursor_id, taken, leased)
         found += runs
         total += taken.bit_count()
@@ -380,7 +380,7 @@ def _lease_new_by_key(
     wanted = bits.full(size) if window is None else bits.full(size) & ~window.skipped
     free, scanned = key_lock.scan(draft, cursor_id, cursor, start, wanted, budget.records, budget.key_records)
     leased = replace(stamp, first_offset=start)
-    runs, taken = read_runs(draft, cursor.topic, cursor_id[:12], leased, free, budget) if free else ([], 0)
+    runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, free, budget) if free else ([], 0)
     if taken != free:
         # The byte budget ran out at this message, so the cursor stops here.
         scanned = scanned[: (wanted & bits.full(bits.first(free ^ taken))).bit_count()]
@@ -397,6 +397,6 @@ def next_due_ms(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
     """Return when a group's next redelivery is due, or 0 if none is waiting."""
     if cursor.waiting == 0:
         return 0
-    start = keys.waiting_key(cursor_id, 0, 0)
-    waiting = draft.range(start, keys.end_of(start[:-16]), 1, Mark)
-    return keys.number_at(waiting[0][0], -16) if waiting else 0
+    start = keys.waiting_key(cursor_id, due_ms=0, last_offset=0)
+    waiting = draft.range(start, keys.end_of(keys.WAITING + cursor_id), 1, Mark)
+    return keys.waiting_due_ms(waiting[0][0]) if waiting else 0

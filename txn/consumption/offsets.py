@@ -125,10 +125,10 @@ def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRa
     queue = load(draft, cursor.topic, number)
     if queue.removing:
         return
-    entry = next(entries_at(draft, cursor_id[:12], offset))
+    entry = next(entries_at(draft, cursor_id[keys.QUEUE_ID], offset))
     mark = entry.redrive or Redrive(keys.group_number_of(cursor_id), 0)
     mark = replace(mark, attempts=due.attempt, visible_ms=mark.visible_ms or entry.visible_ms)
-    key_hash = entry.key_hashes[8 * (offset - entry.first_offset) :][:8]
+    key_hash = keys.packed_part(entry.key_hashes, offset - entry.first_offset)
     append(draft, cursor.topic, number, entry.source, 1 << record_at(entry, offset), key_hash, mark)
     delete_range(draft, cursor_id, offset, due)
     cursor = replace(cursor, waiting=cursor.waiting - 1)
@@ -187,7 +187,7 @@ def entry_for(draft: Draft, cursor_id: bytes, queue: QueueState, offset: int) ->
     """Return the queue entry that holds an offset, or None if the offset is not retained or is for another group."""
     if not queue.first_offset <= offset < queue.next_offset:
         return None
-    entry = next(entries_at(draft, cursor_id[:12], offset))
+    entry = next(entries_at(draft, cursor_id[keys.QUEUE_ID], offset))
     return entry if entry.redrive is None or entry.redrive.group_number == keys.group_number_of(cursor_id) else None
 
 

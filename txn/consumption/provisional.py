@@ -33,7 +33,7 @@ def options_changed(draft: Draft, name: str, before: GroupState, after: GroupSta
     for topic in sorted(held_after - held_before):
         draft.put(keys.holder_key(topic, name), MARK)
         first_key = keys.queue_key(topic, 0)
-        for key, queue in draft.scan(first_key, keys.end_of(first_key[:-4]), QueueState):
+        for key, queue in draft.scan(first_key, keys.queues_end(first_key), QueueState):
             _hold(draft, name, after, *keys.queue_name(key), queue)
 
 

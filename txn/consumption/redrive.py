@@ -88,7 +88,8 @@ def _keys_since_check(draft: Draft, command: RedriveDeadLetters, queue: QueueSta
         if (messages_left := messages_left - max(member.next_offset - offset, 0)) < 0:
             return None
         for entry in entries_at(draft, keys.queue_id_of(queue.topic_id, number), offset):
-            found.update(entry.key_hashes[start : start + 8] for start in range(0, len(entry.key_hashes), 8))
+            starts = range(0, len(entry.key_hashes), keys.NUMBER_BYTES)
+            found.update(entry.key_hashes[start : start + keys.NUMBER_BYTES] for start in starts)
     return found
 
 
@@ -109,7 +110,7 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
     count = done = 0
     revived: list[int] = []
     while done < len(offsets):
-        start, entry = offsets[done], next(entries_at(draft, cursor_id[:12], offsets[done]))
+        start, entry = offsets[done], next(entries_at(draft, cursor_id[keys.QUEUE_ID], offsets[done]))
         named = offsets[done : (done := bisect_left(offsets, entry.first_offset + entry.count))]
         if entry.redrive is not None and entry.redrive.group_number != group.number:
             continue
@@ -160,8 +161,7 @@ def _append_again(
 
 
 def _hash_at(entry: QueueEntry, offset: int) -> int:
-    place = 8 * (offset - entry.first_offset)
-    return int.from_bytes(entry.key_hashes[place : place + 8], "big")
+    return int.from_bytes(keys.packed_part(entry.key_hashes, offset - entry.first_offset), "big")
 
 
 def _remove(

@@ -41,15 +41,16 @@ def _plain(draft: Draft, key: bytes, _: object) -> None:
 
 
 def _in_flight(draft: Draft, key: bytes, in_flight: InFlightRange) -> None:
-    delete_range(draft, key[1:21], keys.number_at(key, -8), in_flight)
+    delete_range(draft, key[keys.KEY_CURSOR_ID], keys.offset_in(key), in_flight)
 
 
 def _delayed(draft: Draft, key: bytes, delayed: DelayedState) -> None:
     delayed_index.forget_at(draft, draft.stamped_ms, delayed.source, bits.unpack(delayed.selected))
-    due_ms, (index, batch) = keys.number_at(key, 13), keys.half_name(key)
+    index, batch = keys.half_name(key)
     usage.put(draft, key, delayed, None)
     draft.release_body(index)
-    draft.delete(keys.timer_key(due_ms, keys.Timer.DELAYED, key[1:13] + keys.half_part(index, batch)))
+    target = key[keys.KEY_QUEUE_ID] + keys.half_part(index, batch)
+    draft.delete(keys.timer_key(keys.delayed_due_ms(key), keys.Timer.DELAYED, target))
 
 
 def _held(draft: Draft, key: bytes, held: HeldState) -> None:
@@ -99,10 +100,10 @@ def remove(
     nothing is left, and the unused part of the limit.
     """
     for kind in kinds:
-        if left_from and kind.letter != left_from[:1]:
+        if left_from and kind.letter != left_from[keys.PREFIX]:
             continue
         prefix = kind.letter + where
-        start = first_key if first_key[:1] == kind.letter else prefix
+        start = first_key if first_key[keys.PREFIX] == kind.letter else prefix
         found = draft.range(left_from or start, keys.end_of(prefix), limit, kind.state)
         for key, value in found:
             kind.remove(draft, key, value)

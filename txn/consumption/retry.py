@@ -91,7 +91,7 @@ def _reblock(
 def store_dead_letters(draft: Draft, cursor_id: bytes, in_flight: InFlightRange, outstanding: int, reason: str) -> None:
     """Store messages as dead letters, by reference."""
     first_offset, last_offset, outstanding = span(in_flight.first_offset, outstanding)
-    for entry in entries_at(draft, cursor_id[:12], first_offset):
+    for entry in entries_at(draft, cursor_id[keys.QUEUE_ID], first_offset):
         if entry.first_offset > last_offset:
             break
         low = max(entry.first_offset - first_offset, 0)

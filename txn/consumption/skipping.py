@@ -75,7 +75,7 @@ def _with_redriven(
     start = max(cursor.next_offset, queue.first_offset)
     _, size, skipped = window or Window(start, min(queue.next_offset - start, SPAN_MAX), 0)
     end = 0
-    for entry in islice(entries_at(draft, cursor_id[:12], start), ENTRIES_MAX if size else 0):
+    for entry in islice(entries_at(draft, cursor_id[keys.QUEUE_ID], start), ENTRIES_MAX if size else 0):
         first, end = end, min(entry.first_offset + entry.count - start, size)
         if entry.redrive is not None:
             members = bits.full(end - first) << first

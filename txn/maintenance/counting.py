@@ -17,7 +17,7 @@ _COMPLETE = b"\xff"
 
 
 def _count_in_queue(draft: Draft, key: bytes, state: usage.Counted) -> None:
-    usage.add(draft, keys.QUEUE_USAGE + key[1:13], usage.size_of(state))
+    usage.add(draft, keys.QUEUE_USAGE + key[keys.KEY_QUEUE_ID], usage.size_of(state))
 
 
 def _count_half(draft: Draft, key: bytes, _: Mark) -> None:

@@ -38,7 +38,7 @@ def expire(draft: Draft, command: Expire) -> Expired:
 def next_timer_ms(draft: Draft) -> int:
     """Return when the earliest timer is due, or 0 if there is none."""
     first = draft.range(keys.TIMERS, keys.end_of(keys.TIMERS), 1, Mark)
-    return keys.number_at(first[0][0], 1) if first else 0
+    return keys.first_number(first[0][0]) if first else 0
 
 
 def _fire(draft: Draft, key: bytes, limit: int) -> int:
@@ -88,7 +88,8 @@ def _end_range(draft: Draft, due_ms: int, rest: bytes) -> int:
 
     If a lease may hold several messages of one key, each message is looked up and counts separately.
     """
-    cursor_id, last_offset = rest[:20], keys.number_at(rest, -8)
+    cursor_id = rest[keys.CURSOR_ID]
+    last_offset = keys.offset_in(rest)
     in_flight = draft.get(keys.in_flight_key(cursor_id, last_offset), InFlightRange)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if in_flight is None or cursor is None or in_flight.due_ms != due_ms or cursor.clearing_from:

@@ -98,4 +98,4 @@ def cursors(draft: Draft, queue_id: bytes) -> Iterator[tuple[bytes, CursorState]
     """Yield the id and state of each cursor on a queue."""
     prefix = keys.CURSORS + queue_id
     for key, cursor in draft.scan(prefix, keys.end_of(prefix), CursorState):
-        yield key[1:], cursor
+        yield key[keys.AFTER_PREFIX], cursor

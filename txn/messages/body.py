@@ -21,7 +21,7 @@ def needed_bodies(view: View, after_index: int, limit: int, until_index: int = _
     """
     start = keys.body_key(after_index + 1)
     end = keys.body_key(until_index + 1) if until_index < _INDEX_MAX else keys.end_of(keys.BODIES)
-    return [keys.number_at(key, 1) for key, _ in view.range(start, end, limit)]
+    return [keys.first_number(key) for key, _ in view.range(start, end, limit)]
 
 
 def is_body_needed(view: View, index: int) -> bool:

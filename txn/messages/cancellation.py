@@ -25,7 +25,7 @@ def cancel(draft: Draft, command: CancelDelayed) -> Cancelled | Rejection:
     if entry.cancelled:
         return Cancelled(entry.topic, entry.due_ms, repeated=True)
     number = keys.queue_number_of(entry.queue_id)
-    state = queue.find_by_id(draft, entry.topic, keys.number_at(entry.queue_id, 0), number)
+    state = queue.find_by_id(draft, entry.topic, keys.topic_id_of(entry.queue_id), number)
     if isinstance(state, Rejection):
         return Rejection.UNKNOWN_DELAYED_MESSAGE if state is Rejection.UNKNOWN_QUEUE else state
     found = waiting(draft, command.message_id)
@@ -50,7 +50,7 @@ def waiting(draft: Draft, message_id: bytes) -> tuple[DelayedState, int] | None:
     delayed = draft.get(keys.delayed_key(entry.queue_id, entry.due_ms, entry.index, entry.batch), DelayedState)
     if delayed is None:
         return None
-    record = _position(message_id) - delayed.source.first_position
+    record = keys.position_in_frame(message_id) - delayed.source.first_position
     return (delayed, record) if bits.unpack(delayed.selected) >> record & 1 else None
 
 
@@ -87,14 +87,14 @@ def _remove_records(draft: Draft, state: QueueState, key: bytes, delayed: Delaye
     """Remove one record or all records of the DelayedState at `key`. Return its queue, which the caller must store."""
     rest = None
     if left := bits.unpack(delayed.selected) ^ records:
-        at = (left & bits.full(bits.first(records))).bit_count() << 3
-        key_hashes = delayed.key_hashes[:at] + delayed.key_hashes[at + 8 :]
+        at = (left & bits.full(bits.first(records))).bit_count() * keys.NUMBER_BYTES
+        key_hashes = delayed.key_hashes[:at] + delayed.key_hashes[at + keys.NUMBER_BYTES :]
         rest = replace(delayed, selected=bits.pack(left), key_hashes=key_hashes)
     else:
         index, batch = keys.half_name(key)
         draft.release_body(index)
-        target = key[1:13] + keys.half_part(index, batch)
-        draft.delete(keys.timer_key(keys.number_at(key, 13), keys.Timer.DELAYED, target))
+        target = key[keys.KEY_QUEUE_ID] + keys.half_part(index, batch)
+        draft.delete(keys.timer_key(keys.delayed_due_ms(key), keys.Timer.DELAYED, target))
     usage.put(draft, key, delayed, rest)
     return recounted(state, delayed, rest)
 
@@ -104,10 +104,11 @@ def _why_not_delayed(draft: Draft, message_id: bytes) -> Rejection:
     batch = _batch_of(draft, message_id)
     if batch is None:
         return Rejection.UNKNOWN_DELAYED_MESSAGE
-    reference, bit = batch.source.reference, 1 << _position(message_id) - batch.source.first_position
+    reference = batch.source.reference
+    bit = 1 << (keys.position_in_frame(message_id) - batch.source.first_position)
     half = draft.get(keys.half_key(reference.index, reference.batch), HalfState)
     if half is None:
-        frame = draft.get(keys.FRAMES + message_id[:12], FrameState)
+        frame = draft.get(keys.FRAMES + message_id[keys.MESSAGE_FRAME], FrameState)
         is_all_visible = batch.visible_count == reference.count
         # A frame's deduplication record may outlive the index entry of a cancelled message, or the outcome of a
         # transaction. The record proves that the message is visible only if the frame was a plain publish and the batch
@@ -120,12 +121,8 @@ def _why_not_delayed(draft: Draft, message_id: bytes) -> Rejection:
 
 
 def _batch_of(draft: Draft, message_id: bytes) -> FrameBatch | None:
-    frame = draft.get(keys.FRAMES + message_id[:12], FrameState)
+    frame = draft.get(keys.FRAMES + message_id[keys.MESSAGE_FRAME], FrameState)
     for batch in () if frame is None else frame.batches:
-        if 0 <= _position(message_id) - batch.source.first_position < batch.source.reference.count:
+        if 0 <= keys.position_in_frame(message_id) - batch.source.first_position < batch.source.reference.count:
             return batch
     return None
-
-
-def _position(message_id: bytes) -> int:
-    return int.from_bytes(message_id[12:], "big")

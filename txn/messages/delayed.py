@@ -21,7 +21,8 @@ def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
     while selected:
         position = bits.first(selected)
         selected &= selected - 1
-        due_ms = int.from_bytes(times[8 * position : 8 * position + 8], "big")
+        start = position * keys.NUMBER_BYTES
+        due_ms = int.from_bytes(times[start : start + keys.NUMBER_BYTES], "big")
         if due_ms > now_ms:
             later[due_ms] = later.get(due_ms, 0) | (1 << position)
     return later
@@ -87,22 +88,23 @@ def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
     parts: list[bytes] = []
     taken = 0
     for first, count in bits.runs(more):
-        below = (known & bits.full(first)).bit_count() << 3
-        parts += packed[taken:below], key_hashes[first << 3 : (first + count) << 3]
+        below = (known & bits.full(first)).bit_count() * keys.NUMBER_BYTES
+        parts += packed[taken:below], key_hashes[first * keys.NUMBER_BYTES : (first + count) * keys.NUMBER_BYTES]
         taken = below
     return b"".join([*parts, packed[taken:]])
 
 
 def release(draft: Draft, due_ms: int, rest: bytes) -> None:
     """Append delayed records that are now due, or put them in their hold queues on a key-ordered queue."""
-    queue_id, (index, batch) = rest[:12], keys.half_name(rest)
+    queue_id = rest[keys.QUEUE_ID]
+    index, batch = keys.half_name(rest)
     key = keys.delayed_key(queue_id, due_ms, index, batch)
     delayed = draft.get(key, DelayedState)
     if delayed is None:
         return
     usage.put(draft, key, delayed, None)
     draft.release_body(index)
-    number = int.from_bytes(queue_id[8:], "big")
+    number = keys.queue_number_of(queue_id)
     selected = bits.unpack(delayed.selected)
     delayed_index.forget_at(draft, draft.stamped_ms + delayed_index.KEPT_MS, delayed.source, selected)
     if delayed.key_hashes:

@@ -36,7 +36,7 @@ def message_id(source: Source, record: int) -> bytes:
 
 def entry_of(key: bytes, topic: str, *, cancelled: bool) -> DelayedId:
     """Return the index entry for the messages of the DelayedState at `key`."""
-    return DelayedId(topic, key[1:13], keys.number_at(key, 13), *keys.half_name(key), cancelled)
+    return DelayedId(topic, key[keys.KEY_QUEUE_ID], keys.delayed_due_ms(key), *keys.half_name(key), cancelled)
 
 
 def add(draft: Draft, key: bytes, topic: str, source: Source, selected: int, *, cancelled: bool = False) -> None:
@@ -54,14 +54,15 @@ def forget_at(draft: Draft, due_ms: int, source: Source, selected: int) -> None:
 
 def forgotten(rest: bytes) -> int:
     """Return the bits of the records that a timer set by `forget_at` removes. `rest` is the timer's target."""
-    return bits.unpack(rest[16:])
+    return bits.unpack(rest[keys.MESSAGE_ID_BYTES :])
 
 
 def forget(draft: Draft, rest: bytes) -> None:
     """Remove the index entries of a timer that `forget_at` set. `rest` is the timer's target."""
-    first_position = int.from_bytes(rest[12:16], "big")
+    frame = rest[keys.MESSAGE_FRAME]
+    first_position = keys.position_in_frame(rest)
     for record in bits.numbers(forgotten(rest)):
-        draft.delete(keys.DELAYED_IDS + rest[:12] + (first_position + record).to_bytes(4, "big"))
+        draft.delete(keys.DELAYED_IDS + frame + (first_position + record).to_bytes(4, "big"))
 
 
 def begin(draft: Draft) -> None:

@@ -47,7 +47,7 @@ def unpack(packed: bytes) -> tuple[int, ...]:
 
 def hashes_of(selected: int, packed: bytes) -> KeyHashes:
     """Return the key hashes of the `selected` records; `packed` has the hashes of the whole batch."""
-    return {record: keys.number_at(packed, record << 3) for record in bits.numbers(selected)}
+    return {record: keys.packed_number(packed, record) for record in bits.numbers(selected)}
 
 
 def enqueue(draft: Draft, queue_id: bytes, source: Source, stored: KeyHashes) -> None:
@@ -95,14 +95,15 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
 
 def resume(draft: Draft, rest: bytes) -> None:
     """Continue to release a hold queue after an earlier entry stopped at `FREED_MAX`. `rest` identifies the queue."""
-    queue_id, key_hash = rest[:12], keys.number_at(rest, 12)
+    queue_id, key_hash = keys.hold_target(rest)
     start = keys.hold_prefix(queue_id, key_hash)
     front = draft.range(start, keys.end_of(start), 1, HoldState)
     if not front or not front[0][1].held:
         return
-    held = draft.get(keys.held_key(queue_id, *keys.hold_message(front[0][0])[:2]), HeldState)
+    index, batch, _ = keys.hold_message(front[0][0])
+    held = draft.get(keys.held_key(queue_id, index, batch), HeldState)
     assert held is not None, "a held message without its HeldState"
-    _advance(draft, held.topic, int.from_bytes(queue_id[8:], "big"), [key_hash])
+    _advance(draft, held.topic, keys.queue_number_of(queue_id), [key_hash])
 
 
 def append_freed(draft: Draft) -> None:

@@ -15,10 +15,6 @@ from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.state import MARK, DelayedId, DelayedState, Mark, PurgedRun
 
-_ID_BYTES = 16
-_FRAME_BYTES = 12
-"""The start of an id, which the messages of a frame share."""
-
 
 def add(draft: Draft, key: bytes, delayed: DelayedState) -> None:
     """Replace the index entries of the DelayedState at `key` with runs."""
@@ -37,9 +33,9 @@ def add(draft: Draft, key: bytes, delayed: DelayedState) -> None:
 
 def find(draft: Draft, message_id: bytes) -> DelayedId | None:
     """Return the index entry that a purged message shares with its run, or None."""
-    frame_end = keys.end_of(keys.PURGED_IDS + message_id[:_FRAME_BYTES])
+    frame_end = keys.end_of(keys.PURGED_IDS + message_id[keys.MESSAGE_FRAME])
     for key, run in draft.range(keys.PURGED_IDS + message_id, frame_end, 1, PurgedRun):
-        if int.from_bytes(key[-_ID_BYTES:]) - int.from_bytes(message_id) < run.count:
+        if int.from_bytes(key[-keys.MESSAGE_ID_BYTES :]) - int.from_bytes(message_id) < run.count:
             return run.entry
     return None
 
@@ -57,8 +53,8 @@ def forget(draft: Draft, due_ms: int, target: bytes, limit: int) -> int:
 
 def remove(draft: Draft, key: bytes) -> None:
     """Remove the run with this `PURGED_BY_QUEUE` key, and its timer. The caller must remove the timer's other runs."""
-    target = key[len(keys.PURGED_BY_QUEUE) : -_ID_BYTES]
-    expiry_ms = keys.number_at(target, -8)
+    target = key[len(keys.PURGED_BY_QUEUE) : -keys.MESSAGE_ID_BYTES]
+    expiry_ms = keys.number_at(target, -keys.NUMBER_BYTES)
     draft.delete(key)
-    draft.delete(keys.PURGED_IDS + key[-_ID_BYTES:])
+    draft.delete(keys.PURGED_IDS + key[-keys.MESSAGE_ID_BYTES :])
     draft.delete(keys.timer_key(expiry_ms, keys.Timer.FORGET_PURGED_IDS, target))

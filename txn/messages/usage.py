@@ -55,7 +55,7 @@ def put(draft: Draft, key: bytes, before: Counted | None, after: Counted | None)
     if counting is None:
         return
     if key < counting.next_key:
-        add(draft, keys.QUEUE_USAGE + key[1:13], size_of(after) - size_of(before))
+        add(draft, keys.QUEUE_USAGE + key[keys.KEY_QUEUE_ID], size_of(after) - size_of(before))
     # A dead letter that outlives its queue entry is compacted, and so keeps no remainder.
     if isinstance(state := after or before, DelayedState | HeldState):
         records_changed(draft, state.topic, state.source.reference, _records(after) - _records(before))

@@ -106,7 +106,7 @@ def await_join(draft: Draft, name: str, command: BeginAdd | BeginReplace) -> Non
 
 def _all(draft: Draft) -> dict[str, NodeState]:
     pairs = draft.range(keys.NODES, keys.end_of(keys.NODES), RECORDS_MAX, NodeState)
-    return {key[1:].decode(): node for key, node in pairs}
+    return {key[keys.AFTER_PREFIX].decode(): node for key, node in pairs}
 
 
 def _evict_removed(draft: Draft) -> None:

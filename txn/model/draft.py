@@ -275,7 +275,7 @@ class Draft:
 
 
 def _names(written: Iterable[bytes], prefix: bytes) -> tuple[str, ...]:
-    return tuple(sorted(key[1:].decode() for key in written if key[:1] == prefix))
+    return tuple(sorted(key[keys.AFTER_PREFIX].decode() for key in written if key[keys.PREFIX] == prefix))
 
 
 def reading(view: View) -> Draft:

@@ -2,6 +2,9 @@
 
 A name appears only at the end of a key or after its length, so no name is a prefix of another name's range. A
 `queue_id` (12 bytes) identifies a queue of a topic, and a `cursor_id` (20 bytes) a group on that queue.
+
+Other modules take keys apart only with the slices and functions of this one. They resume a scan at `key + b"\\0"`,
+which is the smallest key after `key`.
 """
 
 from __future__ import annotations
@@ -24,6 +27,29 @@ _UNDELIVERED = struct.Struct(">IQIQI")
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that fits an eight-byte key part."""
+
+NUMBER_BYTES = 8
+"""The width of an offset, a time, a key hash, a topic id or a group number."""
+MESSAGE_ID_BYTES = 16
+"""A message id is its frame's instance and sequence, and then four bytes for the message's position in the frame."""
+
+# These parts are slices and not functions, because the hot path would pay for each call.
+PREFIX = slice(1)
+AFTER_PREFIX = slice(1, None)
+"""A name in the key of a topic, a group or a node, and the `cursor_id` in the key of a cursor."""
+KEY_QUEUE_ID = slice(1, 1 + _QUEUE_ID.size)
+KEY_CURSOR_ID = slice(1, 1 + _CURSOR_ID.size)
+"""These two follow the prefix, in the keys that belong to a queue or to a group on a queue."""
+AFTER_QUEUE_ID = slice(1 + _QUEUE_ID.size, None)
+BEFORE_OFFSET = slice(-NUMBER_BYTES)
+"""All but the offset that ends the key of a queue entry, an in-flight range, dead letters or a key lock."""
+QUEUE_ID = slice(_QUEUE_ID.size)
+"""The start of a `cursor_id`, and of the target of a DELAYED or HOLD_QUEUE timer."""
+CURSOR_ID = slice(_CURSOR_ID.size)
+"""The start of the target of an IN_FLIGHT timer."""
+MESSAGE_FRAME = slice(_HALF.size)
+MESSAGE_POSITION = slice(_HALF.size, MESSAGE_ID_BYTES)
+"""The two parts of a message id. The messages of a frame share the first."""
 
 _LAST = b"\xff" * 64
 
@@ -137,15 +163,21 @@ def end_of(prefix: bytes) -> bytes:
     return prefix + _LAST
 
 
+def offsets_end(key: bytes) -> bytes:
+    """Return an upper bound for the keys that differ from `key` only in the offset at their end."""
+    return key[BEFORE_OFFSET] + _LAST
+
+
 def section_end(key: bytes) -> bytes:
     """Return the end of the section that contains `key`, or b"" if its prefix has no sections.
 
     Checks have a section per producer group and principal, and cross-shard keys one per remote shard. Queries enumerate
     these sections.
     """
-    if key[:1] == CHECKS:
-        return end_of(key[: 5 + int.from_bytes(key[1:5], "big")])
-    return end_of(key[:5]) if key[:1] in (UNDELIVERED, INQUIRIES) else b""
+    if key[PREFIX] == CHECKS:
+        name_bytes = int.from_bytes(key[1:5], "big")
+        return end_of(key[: 5 + name_bytes])
+    return end_of(key[:5]) if key[PREFIX] in (UNDELIVERED, INQUIRIES) else b""
 
 
 def topic_key(name: str) -> bytes:
@@ -240,6 +272,11 @@ def queue_name(key: bytes) -> tuple[str, int]:
     return key[5:-4].decode(), int.from_bytes(key[-4:], "big")
 
 
+def queues_end(key: bytes) -> bytes:
+    """Return an upper bound for the queue keys of the same topic as this one."""
+    return key[:-4] + _LAST
+
+
 def queue_id_of(topic_id: int, queue: int) -> bytes:
     """Return the key part that identifies a queue."""
     return _QUEUE_ID.pack(topic_id, queue)
@@ -260,6 +297,12 @@ def delayed_key(queue_id: bytes, due_ms: int, index: int, batch: int) -> bytes:
     return DELAYED + queue_id + _DELAYED.pack(due_ms, index, batch)
 
 
+def delayed_due_ms(key: bytes) -> int:
+    """Return the delivery time of a key from `delayed_key`."""
+    due_ms: int = _DUE.unpack_from(key, AFTER_QUEUE_ID.start)[0]
+    return due_ms
+
+
 def hold_key(queue_id: bytes, key_hash: int, index: int, batch: int, record: int) -> bytes:
     """Return the key of a message in its key's hold queue, which is sorted in storage order."""
     return HOLD_QUEUES + queue_id + _HOLD.pack(key_hash, index, batch, record)
@@ -270,9 +313,14 @@ def hold_prefix(queue_id: bytes, key_hash: int) -> bytes:
     return HOLD_QUEUES + queue_id + _DUE.pack(key_hash)
 
 
+def hold_target(target: bytes) -> tuple[bytes, int]:
+    """Return the `queue_id` and the key hash in the target of a HOLD_QUEUE timer."""
+    return target[QUEUE_ID], number_at(target, _QUEUE_ID.size)
+
+
 def hold_message(key: bytes) -> tuple[int, int, int]:
     """Return the index, batch and record of a hold queue key."""
-    _, index, batch, record = _HOLD.unpack(key[13:])
+    _, index, batch, record = _HOLD.unpack(key[AFTER_QUEUE_ID])
     return index, batch, record
 
 
@@ -301,9 +349,20 @@ def waiting_key(cursor_id: bytes, due_ms: int, last_offset: int) -> bytes:
     return WAITING + cursor_id + _WAITING.pack(due_ms, last_offset)
 
 
+def waiting_due_ms(key: bytes) -> int:
+    """Return the due time of a key from `waiting_key`."""
+    due_ms: int = _DUE.unpack_from(key, -_WAITING.size)[0]
+    return due_ms
+
+
 def lock_key(cursor_id: bytes, key_hash: int, offset: int) -> bytes:
     """Return the key of an unfinished message in a group's key lock queue, on a key-ordered queue."""
     return KEY_LOCKS + cursor_id + _WAITING.pack(key_hash, offset)
+
+
+def lock_queue_end(key: bytes) -> bytes:
+    """Return an upper bound for the lock queue that contains a key from `lock_key`."""
+    return key[BEFORE_OFFSET] + _LAST
 
 
 def dead_key(cursor_id: bytes, last_offset: int) -> bytes:
@@ -318,7 +377,7 @@ def half_key(index: int, batch: int) -> bytes:
 
 def half_name(key: bytes) -> tuple[int, int]:
     """Return the index and batch at the end of a key."""
-    index, batch = _HALF.unpack(key[-12:])
+    index, batch = _HALF.unpack(key[-_HALF.size :])
     return index, batch
 
 
@@ -379,7 +438,7 @@ def undelivered_key(shard: int, index: int, batch: int, own_index: int, own_batc
 
 def undelivered_parts(key: bytes) -> tuple[int, int, int, int, int]:
     """Return the arguments that `undelivered_key` was called with."""
-    shard, index, batch, own_index, own_batch = _UNDELIVERED.unpack(key[1:])
+    shard, index, batch, own_index, own_batch = _UNDELIVERED.unpack(key[AFTER_PREFIX])
     return shard, index, batch, own_index, own_batch
 
 
@@ -432,7 +491,7 @@ def check_key(checks: bytes, due_ms: int, index: int, batch: int) -> bytes:
 
 def check_due_ms(key: bytes) -> int:
     """Return the due time of a check key or an inquiry key."""
-    return number_at(key, -20)
+    return number_at(key, -_DELAYED.size)
 
 
 def timer_key(due_ms: int, timer: Timer, rest: bytes) -> bytes:
@@ -452,14 +511,43 @@ def number_at(key: bytes, start: int) -> int:
     return number
 
 
+def first_number(key: bytes) -> int:
+    """Return the number after the prefix: a timer's due time, a body's index, an operation or a topic id."""
+    number: int = _DUE.unpack_from(key, AFTER_PREFIX.start)[0]
+    return number
+
+
+def offset_in(key: bytes) -> int:
+    """Return the offset at the end of a key, or of the target of an IN_FLIGHT timer."""
+    offset: int = _DUE.unpack_from(key, -NUMBER_BYTES)[0]
+    return offset
+
+
+def packed_number(packed: bytes, position: int) -> int:
+    """Return one of the key hashes or delivery times that a value stores side by side."""
+    number: int = _DUE.unpack_from(packed, position * NUMBER_BYTES)[0]
+    return number
+
+
+def packed_part(packed: bytes, position: int) -> bytes:
+    """Like `packed_number`, but return the bytes. They are empty if `packed` is."""
+    start = position * NUMBER_BYTES
+    return packed[start : start + NUMBER_BYTES]
+
+
 def number_part(number: int) -> bytes:
     """Return a number as an eight-byte key part."""
     return _DUE.pack(number)
 
 
+def topic_id_of(queue_id: bytes) -> int:
+    """Return the topic id of a `queue_id` or `cursor_id`."""
+    return number_at(queue_id, 0)
+
+
 def queue_number_of(cursor_id: bytes) -> int:
     """Return the queue number of a `cursor_id` or `queue_id`."""
-    return int.from_bytes(cursor_id[8:12], "big")
+    return int.from_bytes(cursor_id[NUMBER_BYTES : _QUEUE_ID.size], "big")
 
 
 def due_before(prefix: bytes, due_ms: int) -> bytes:
@@ -469,9 +557,14 @@ def due_before(prefix: bytes, due_ms: int) -> bytes:
 
 def group_number_of(cursor_id: bytes) -> int:
     """Return the group number of a `cursor_id`."""
-    return number_at(cursor_id, 12)
+    return number_at(cursor_id, _QUEUE_ID.size)
 
 
 def half_part(index: int, batch: int) -> bytes:
     """Return the key part that identifies a half batch, or a frame by its instance and sequence."""
     return _HALF.pack(index, batch)
+
+
+def position_in_frame(message_id: bytes) -> int:
+    """Return the position of a message in its frame."""
+    return int.from_bytes(message_id[MESSAGE_POSITION], "big")

@@ -6,7 +6,7 @@ A *server* is one run of a node or gateway that serves MQTT, identified by a ran
 from __future__ import annotations
 
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.keys import MQTT, end_of
+from tallymq.txn.model.keys import MQTT, NUMBER_BYTES, end_of
 from tallymq.txn.model.state import Mark
 from tallymq.txn.model.types import Struct
 
@@ -29,6 +29,8 @@ EXPIRIES = MQTT + b"x"
 """By time, then the key of a session or a retained message."""
 DUE_WILLS = MQTT + b"d"
 """By time, then the key of a will."""
+
+_PREFIX_BYTES = 2
 
 
 class Session(Struct, frozen=True):
@@ -90,17 +92,23 @@ class Usage(Struct, frozen=True):
 
 def key(prefix: bytes, *numbers: int) -> bytes:
     """Return a prefix followed by eight bytes for each number."""
-    return prefix + b"".join([number.to_bytes(8, "big") for number in numbers])
+    return prefix + b"".join([number.to_bytes(NUMBER_BYTES, "big") for number in numbers])
 
 
 def last_number(stored_key: bytes) -> int:
     """Return the number at the end of a key."""
-    return int.from_bytes(stored_key[-8:], "big")
+    return int.from_bytes(stored_key[-NUMBER_BYTES:], "big")
 
 
 def split(stored_key: bytes) -> tuple[int, bytes]:
     """Return the number after a key's prefix, and the rest."""
-    return int.from_bytes(stored_key[2:10], "big"), stored_key[10:]
+    end = _PREFIX_BYTES + NUMBER_BYTES
+    return int.from_bytes(stored_key[_PREFIX_BYTES:end], "big"), stored_key[end:]
+
+
+def session_of_will(will_key: bytes) -> bytes:
+    """Return the session ID in a key of `WILLS`, which ends with the numbers of the server and the connection."""
+    return will_key[_PREFIX_BYTES : -2 * NUMBER_BYTES]
 
 
 def due(draft: Draft, index: bytes, now_ms: int, limit: int) -> list[bytes]:

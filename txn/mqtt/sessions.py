@@ -161,7 +161,7 @@ def remove_will(draft: Draft, will_key: bytes) -> None:
     if will_key.startswith(layout.WILLS) and (pending := draft.get(will_key, PendingWill)):
         draft.delete(will_key)
         draft.delete(key(layout.DUE_WILLS, pending.due_ms) + will_key)
-        recount(draft, layout.SESSIONS + will_key[len(layout.WILLS) : -16])
+        recount(draft, layout.SESSIONS + layout.session_of_will(will_key))
 
 
 def _evict(draft: Draft, session: Session | None) -> None:

@@ -190,8 +190,8 @@ def _of_timer(draft: Draft, key: bytes, limit: int) -> tuple[int, int]:
         forgotten = _forgotten(draft, rest, limit)
         return forgotten, forgotten
     if timer == keys.Timer.DELAYED:
-        delayed = draft.get(keys.delayed_key(rest[:12], due_ms, *keys.half_name(rest)), DelayedState)
-        return 1, 1 if delayed is None else 1 + (len(delayed.key_hashes) >> 3)
+        delayed = draft.get(keys.delayed_key(rest[keys.QUEUE_ID], due_ms, *keys.half_name(rest)), DelayedState)
+        return 1, 1 if delayed is None else 1 + len(delayed.key_hashes) // keys.NUMBER_BYTES
     if timer == keys.Timer.FORGET_DELAYED_IDS:
         return 1, delayed_index.forgotten(rest).bit_count()
     if timer == keys.Timer.INDEX_DELAYED:
@@ -215,8 +215,8 @@ def _forgotten(draft: Draft, rest: bytes, limit: int) -> int:
 
 def _of_range(draft: Draft, due_ms: int, rest: bytes) -> tuple[int, int]:
     """Estimate a lease expiry. Its messages count individually if they are key-ordered or become dead letters."""
-    cursor = draft.get(keys.cursor_key(rest[:20]), CursorState)
-    in_flight = draft.get(keys.in_flight_key(rest[:20], keys.number_at(rest, -8)), InFlightRange)
+    cursor = draft.get(keys.cursor_key(rest[keys.CURSOR_ID]), CursorState)
+    in_flight = draft.get(keys.in_flight_key(rest[keys.CURSOR_ID], keys.offset_in(rest)), InFlightRange)
     if cursor is None or in_flight is None or in_flight.due_ms != due_ms or in_flight.lease == 0:
         return 1, 1
     count = bits.unpack(in_flight.outstanding).bit_count()

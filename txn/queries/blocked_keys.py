@@ -26,7 +26,7 @@ def blocking_record(view: View, half: HalfInfo) -> int | None:
         return None
     queue_id = keys.queue_id_of(queue.topic_id, half.queue)
     for record in islice(bits.numbers(half.in_doubt), RECORDS_MAX):
-        key_hash = keys.number_at(hashes.packed, record << 3)
+        key_hash = keys.packed_number(hashes.packed, record)
         start = keys.hold_key(queue_id, key_hash, half.index, half.batch, record)
         end = keys.end_of(keys.hold_prefix(queue_id, key_hash))
         if any(state.held for _, state in draft.range(start, end, FOLLOWERS_MAX, HoldState)):

@@ -70,7 +70,7 @@ def stored(view: View, position: GroupPosition, start: int, limit: int) -> list[
     if isinstance(state, Rejection):
         return []
     key = keys.dead_key(keys.cursor_id_of(position.topic_id, position.queue, state.number), start)
-    return [dead for _, dead in draft.range(key, keys.end_of(key[:-8]), limit, DeadState)]
+    return [dead for _, dead in draft.range(key, keys.offsets_end(key), limit, DeadState)]
 
 
 def offsets_of(dead: DeadState) -> list[int]:
@@ -108,8 +108,8 @@ def _matching(queue: QueueInfo, dead: DeadState, criteria: Criteria, start: int)
 def _bit_of(dead: DeadState, message_id: bytes) -> int:
     """Return the bit that a message would have among these dead letters, or 0."""
     entry, source = dead.entry, dead.entry.source
-    record = int.from_bytes(message_id[12:], "big") - source.first_position
-    if message_id[:12] != keys.half_part(source.instance, source.sequence) or record < 0:
+    record = keys.position_in_frame(message_id) - source.first_position
+    if message_id[keys.MESSAGE_FRAME] != keys.half_part(source.instance, source.sequence) or record < 0:
         return 0
     selected = bits.unpack(entry.selected) if entry.selected else bits.full(source.reference.count)
     if not selected >> record & 1:

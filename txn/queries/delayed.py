@@ -50,7 +50,7 @@ def _of_queue(draft: Draft, topic: str, number: int, first: DelayedInfo) -> Iter
     start, chunk = keys.delayed_key(queue_id, first.due_ms + (number < first.queue), index, batch), 1
     while pairs := draft.range(start, keys.end_of(keys.DELAYED + queue_id), chunk, DelayedState):
         for key, delayed in pairs:
-            place = (keys.number_at(key, 13), number, *keys.half_name(key))
+            place = (keys.delayed_due_ms(key), number, *keys.half_name(key))
             for record in bits.numbers(bits.unpack(delayed.selected)):
                 if (found := DelayedInfo(*place, record, delayed_index.message_id(delayed.source, record))) >= first:
                     yield found

@@ -40,7 +40,7 @@ def standing(view: View, half: HalfInfo, bit: int, matches: Matches = lambda *_:
     if decided is None or queue is None or not half.committed >> bit & 1:
         return None
     times = draft.get(keys.times_key(half.index, half.batch), TimesState)
-    due_ms = 0 if times is None else int.from_bytes(times.packed[8 * bit : 8 * bit + 8], "big")
+    due_ms = 0 if times is None else int.from_bytes(keys.packed_part(times.packed, bit), "big")
     for number, target in _possible_queues(draft, half, queue, bit):
         queue_id = keys.queue_id_of(queue.topic_id, number)
         entry = _find(draft, queue_id, target, max(decided.time_ms, due_ms), half, bit)
@@ -55,7 +55,7 @@ def _possible_queues(draft: Draft, half: HalfInfo, queue: QueueState, bit: int) 
     """Yield the queue that a record would become visible in now, then those that its key was in before."""
     state = draft.get(keys.half_key(half.index, half.batch), HalfState)
     hashes = draft.get(keys.key_hashes_key(half.index, half.batch), KeyHashesState)
-    key_hash = b"" if hashes is None else hashes.packed[8 * bit : 8 * bit + 8]
+    key_hash = b"" if hashes is None else keys.packed_part(hashes.packed, bit)
     (number,) = (half.queue,) if state is None else parts_of(queue, half.queue, state.source, 1 << bit, key_hash)
     while number >= 0 and (target := draft.get(keys.queue_key(half.topic, number), QueueState)) is not None:
         yield number, target
@@ -80,7 +80,7 @@ def _groups(
     position = Position(draft, topic, keys.queue_number_of(queue_id), entry, offset_of(entry, bit), matches)
     only = entry.redrive.group_number if entry.redrive else 0
     found, wanted = {each.group: each for each in position.groups(GROUPS_MAX, only)}, message_id(entry.source, bit)
-    later = _later_entries(draft, keys.number_at(queue_id, 0), position)
+    later = _later_entries(draft, keys.topic_id_of(queue_id), position)
     for number, copy in islice(later, ENTRIES_MAX):
         if copy.redrive is not None and (own := bit_of(copy.source, wanted) & records_of(copy)):
             again = Position(draft, topic, number, copy, offset_of(copy, bits.first(own)), matches)

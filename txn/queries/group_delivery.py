@@ -50,7 +50,7 @@ class Position:
             if not isinstance(group := present(self._draft, cursor.group), Rejection):
                 redrive = self._entry.redrive
                 epoch = epoch_at(cursor.epochs, self._offset) or (redrive.replay_epoch if redrive else 0)
-                status = self._status(key[1:], cursor, group)
+                status = self._status(key[keys.AFTER_PREFIX], cursor, group)
                 found.append(replace(status, replay_epoch=epoch, paused=is_paused(group, self._topic)))
         return found
 
@@ -103,7 +103,7 @@ class Position:
     def _is_key_locked(self, cursor_id: bytes, cursor: CursorState) -> bool:
         if not self._entry.key_hashes or not has_in_flight(cursor):
             return False
-        key_hash = keys.number_at(self._entry.key_hashes, 8 * (self._offset - self._entry.first_offset))
+        key_hash = keys.packed_number(self._entry.key_hashes, self._offset - self._entry.first_offset)
         start, end = (keys.lock_key(cursor_id, key_hash, offset) for offset in (0, self._offset))
         return bool(self._draft.range(start, end, 1, Mark))
 

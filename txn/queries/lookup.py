@@ -114,7 +114,7 @@ def topics(view: View, after: str, limit: int) -> list[TopicInfo]:
     """Return at most `limit` topics whose names sort after `after`, in name order."""
     start = keys.topic_key(after) + b"\0"
     pairs = reading(view).range(start, keys.end_of(keys.TOPICS), limit, TopicState)
-    return [_topic_info(key[1:].decode(), state) for key, state in pairs]
+    return [_topic_info(key[keys.AFTER_PREFIX].decode(), state) for key, state in pairs]
 
 
 def _topic_info(name: str, state: TopicState) -> TopicInfo:
@@ -183,7 +183,7 @@ def group_records(view: View, after: str, limit: int) -> list[GroupRecord]:
     start = keys.group_key(after) + b"\0"
     pairs = reading(view).range(start, keys.end_of(keys.GROUPS), limit, GroupState)
     index = forgotten_index(view)
-    return [_group_record(key[1:].decode(), state, index) for key, state in pairs]
+    return [_group_record(key[keys.AFTER_PREFIX].decode(), state, index) for key, state in pairs]
 
 
 def _group_record(name: str, state: GroupState, index: int) -> GroupRecord:
@@ -289,13 +289,15 @@ def group_cursors(view: View, group: str, start: bytes) -> tuple[list[GroupPosit
     found = [position_of(key, decode(value, CursorState)) for key, value in pairs if key.endswith(own)]
     if len(pairs) < CURSORS_AT_ONCE:
         return found, None
-    queue_part, last = pairs[-1][0][: -len(own)], pairs[-1][0]
+    last = pairs[-1][0]
+    queue_part = keys.CURSORS + last[keys.KEY_QUEUE_ID]
     return found, queue_part + own if last < queue_part + own else keys.end_of(queue_part)
 
 
 def position_of(key: bytes, cursor: CursorState) -> GroupPosition:
     """Return the group and queue of a stored cursor."""
-    return GroupPosition(cursor.group, cursor.topic, keys.number_at(key, 1), keys.queue_number_of(key[1:]))
+    queue_id = key[keys.KEY_QUEUE_ID]
+    return GroupPosition(cursor.group, cursor.topic, keys.topic_id_of(queue_id), keys.queue_number_of(queue_id))
 
 
 def dead_letter_cursors(view: View, after: bytes, limit: int) -> tuple[list[tuple[bytes, CursorState]], bytes | None]:
@@ -305,10 +307,10 @@ def dead_letter_cursors(view: View, after: bytes, limit: int) -> tuple[list[tupl
     """
     found: list[tuple[bytes, CursorState]] = []
     for _ in range(limit):
-        start = keys.end_of(keys.DEAD_LETTERS + after[1:]) if after else keys.DEAD_LETTERS
+        start = keys.end_of(keys.DEAD_LETTERS + after[keys.AFTER_PREFIX]) if after else keys.DEAD_LETTERS
         if not (first := view.range(start, keys.end_of(keys.DEAD_LETTERS), 1)):
             return found, None
-        after = keys.cursor_key(first[0][0][1:-8])
+        after = keys.cursor_key(first[0][0][keys.KEY_CURSOR_ID])
         if (cursor := reading(view).get(after, CursorState)) and cursor.dead_letters:
             found.append((after, cursor))
     return found, after
@@ -370,7 +372,7 @@ def dead_letters(view: View, group: str, topic: str, queue: int, after_offset: i
         return []
     start = keys.dead_key(cursor_id, after_offset + 1)
     found: list[DeadLetterInfo] = []
-    for _, dead in draft.range(start, keys.end_of(start[:-8]), limit, DeadState):
+    for _, dead in draft.range(start, keys.offsets_end(start), limit, DeadState):
         found.extend(letter for letter in _letters(topic, queue, dead) if letter.offset > after_offset)
         if len(found) >= limit:
             break

@@ -90,7 +90,7 @@ def _retried(
 ) -> Iterator[tuple[str, int]]:
     """Yield the origins and visible times of the group's retries among `offsets`. Their originals count as finished."""
     origins = {each.site for each in copied}
-    for count, entry in enumerate(entries_at(draft, cursor_id[:12], offsets.start) if offsets else ()):
+    for count, entry in enumerate(entries_at(draft, cursor_id[keys.QUEUE_ID], offsets.start) if offsets else ()):
         if entry.first_offset >= offsets.stop:
             return
         if count == ENTRIES_MAX:
@@ -117,7 +117,7 @@ def advance_command(
         by_origin = {**by_origin, site: _before_disorder(by_origin[site], Disorder(clock.lowest_ms, clock.highest_ms))}
     cursor_id, cursor = found
     offset = cursor.next_offset
-    for entry in islice(entries_at(draft, cursor_id[:12], offset), ENTRIES_MAX):
+    for entry in islice(entries_at(draft, cursor_id[keys.QUEUE_ID], offset), ENTRIES_MAX):
         end = entry.first_offset + entry.count
         origin = entry.source.origin or Origin(site, number, end, entry.visible_ms)
         if entry.redrive is not None:

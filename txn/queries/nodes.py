@@ -14,7 +14,7 @@ from tallymq.txn.model.types import View
 def nodes(view: View) -> list[NodeInfo]:
     """Return all nodes, including removed ones, sorted by name. There are at most 500."""
     pairs = reading(view).range(keys.NODES, keys.end_of(keys.NODES), registry.RECORDS_MAX, NodeState)
-    return [_node_info(key[1:].decode(), state) for key, state in pairs]
+    return [_node_info(key[keys.AFTER_PREFIX].decode(), state) for key, state in pairs]
 
 
 def node(view: View, name: str) -> NodeInfo | None:
@@ -50,7 +50,7 @@ def operations(view: View, before: int, limit: int) -> list[OperationInfo]:
     end = keys.operation_key(before) if before else keys.end_of(keys.OPERATIONS)
     pairs = draft.range(keys.OPERATIONS, end, node_operations.RECORDS_MAX, OperationState)
     newest = reversed(pairs[-limit:]) if limit > 0 else ()
-    return [_operation_info(draft, keys.number_at(key, 1), state) for key, state in newest]
+    return [_operation_info(draft, keys.first_number(key), state) for key, state in newest]
 
 
 def running_operation(view: View) -> OperationInfo | None:

@@ -22,7 +22,7 @@ def page(
     if cursor_id is None or cursor is None or not cursor.leased:
         return [], None
     start = keys.in_flight_key(cursor_id, offset)
-    stored = draft.range(start, keys.end_of(start[:-8]), PAGE_RANGES, InFlightRange)
+    stored = draft.range(start, keys.offsets_end(start), PAGE_RANGES, InFlightRange)
     found = [
         (each.consumer, LeasedRange(topic, queue, each.lease, each.first_offset + first, count))
         for _, each in stored
@@ -30,4 +30,4 @@ def page(
         for first, count in bits.runs(bits.unpack(each.outstanding))
     ]
     is_complete = len(stored) < PAGE_RANGES or sum(leased.count for _, leased in found) == cursor.leased
-    return found, None if is_complete else keys.number_at(stored[-1][0], -8) + 1
+    return found, None if is_complete else keys.offset_in(stored[-1][0]) + 1

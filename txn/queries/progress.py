@@ -54,7 +54,7 @@ class Progress:
 
     def entries(self, start: int, end: int) -> Iterator[QueueEntry]:
         """Yield the queue entries that hold those offsets, except what was redriven for other groups."""
-        for entry in entries_at(self._draft, self._cursor_id[:12], start):
+        for entry in entries_at(self._draft, self._cursor_id[keys.QUEUE_ID], start):
             if entry.redrive is None or entry.redrive.group_number == self._group_number:
                 yield entry
             if entry.first_offset + entry.count >= end:

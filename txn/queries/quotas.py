@@ -27,7 +27,7 @@ def changed_index(view: View) -> int:
 def all_quotas(view: View) -> dict[str, Quotas]:
     """Return the quotas of every subject."""
     pairs = reading(view).range(keys.QUOTAS, keys.end_of(keys.QUOTAS), TENANTS_MAX + USERS_WITH_QUOTAS_MAX, Quotas)
-    return {key[1:].decode(): quotas for key, quotas in pairs}
+    return {key[keys.AFTER_PREFIX].decode(): quotas for key, quotas in pairs}
 
 
 def of(view: View, subject: str) -> Quotas:

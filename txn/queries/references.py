@@ -15,8 +15,6 @@ from tallymq.txn.model.types import Reference, View
 from tallymq.txn.queries import lookup
 
 PAGE = 256
-_QUEUE_ID = slice(1, 1 + len(keys.queue_id_of(0, 0)))
-"""The queue's id in the key of every holder but a half batch."""
 
 Use = tuple[Reference, int]
 """A reference, and the bits of the batch's records that it may still deliver: none for a decided half batch."""
@@ -39,7 +37,7 @@ def reference_pages(view: View) -> Iterator[list[tuple[Reference, int, str]]]:
         while page := view.range(start, keys.end_of(prefix), PAGE):
             states = [(key, decode(value, kind)) for key, value in page]
             yield [
-                (*use_of(state), state.topic if kind is HalfState else topics.get(key[_QUEUE_ID], ""))
+                (*use_of(state), state.topic if kind is HalfState else topics.get(key[keys.KEY_QUEUE_ID], ""))
                 for key, state in states
             ]
             start = page[-1][0] + b"\0"

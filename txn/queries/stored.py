@@ -30,9 +30,10 @@ def uncommitted(view: View, start: bytes, *, in_doubt_only: bool) -> list[Stored
     """Return half batches, each with its records that are in doubt or rolled back."""
     draft, prefix, found = reading(view), keys.IN_DOUBT if in_doubt_only else keys.HALVES, []
     for key, _ in view.range(prefix + start, keys.end_of(prefix), PAGE):
-        if half := draft.get(keys.HALVES + key[1:], HalfState):
+        place = key[keys.AFTER_PREFIX]
+        if half := draft.get(keys.HALVES + place, HalfState):
             omitted = bits.unpack(half.committed) | (bits.unpack(half.rolled_back) if in_doubt_only else 0)
-            found.append(Stored(key[1:], half.source, bits.full(half.source.reference.count) ^ omitted, half=half))
+            found.append(Stored(place, half.source, bits.full(half.source.reference.count) ^ omitted, half=half))
     return found
 
 
@@ -40,14 +41,17 @@ def delayed(view: View, queue_id: bytes, start: bytes) -> list[Stored]:
     """Return records that wait for their delivery time."""
     prefix = keys.DELAYED + queue_id
     pairs = reading(view).range(prefix + start, keys.end_of(prefix), PAGE, DelayedState)
-    return [Stored(key[13:], each.source, bits.unpack(each.selected), keys.number_at(key, 13)) for key, each in pairs]
+    return [
+        Stored(key[keys.AFTER_QUEUE_ID], each.source, bits.unpack(each.selected), keys.delayed_due_ms(key))
+        for key, each in pairs
+    ]
 
 
 def held(view: View, queue_id: bytes, start: bytes) -> list[Stored]:
     """Return records that wait behind a message in doubt."""
     prefix = keys.HELD + queue_id
     pairs = reading(view).range(prefix + start, keys.end_of(prefix), PAGE, HeldState)
-    return [Stored(key[13:], each.source, bits.unpack(each.selected)) for key, each in pairs]
+    return [Stored(key[keys.AFTER_QUEUE_ID], each.source, bits.unpack(each.selected)) for key, each in pairs]
 
 
 def visible(view: View, queue_id: bytes, start: bytes) -> list[Stored]:
@@ -61,7 +65,7 @@ def dead(view: View, queue_id: bytes, start: bytes) -> list[Stored]:
     """Return the queue entries that the dead letters of all groups refer to. Not all their records are dead."""
     prefix = keys.DEAD_LETTERS + queue_id
     pairs = reading(view).range(prefix + start, keys.end_of(prefix), PAGE, DeadState)
-    return [_of_entry(key, each.entry, keys.group_number_of(key[1:])) for key, each in pairs]
+    return [_of_entry(key, each.entry, keys.group_number_of(key[keys.AFTER_PREFIX])) for key, each in pairs]
 
 
 def cancelled(view: View, message_id: bytes) -> DelayedId | None:
@@ -82,11 +86,11 @@ def offset_of(entry: QueueEntry, record: int) -> int:
 
 def bit_of(source: Source, message_id: bytes) -> int:
     """Return the bit of a message within a batch, or 0 if it is not from there."""
-    if message_id[:12] != keys.half_part(source.instance, source.sequence):
+    if message_id[keys.MESSAGE_FRAME] != keys.half_part(source.instance, source.sequence):
         return 0
-    record = int.from_bytes(message_id[12:], "big") - source.first_position
+    record = keys.position_in_frame(message_id) - source.first_position
     return 1 << record if 0 <= record < source.reference.count else 0
 
 
 def _of_entry(key: bytes, entry: QueueEntry, group_number: int) -> Stored:
-    return Stored(key[13:], entry.source, records_of(entry), entry=entry, group_number=group_number)
+    return Stored(key[keys.AFTER_QUEUE_ID], entry.source, records_of(entry), entry=entry, group_number=group_number)

@@ -113,12 +113,11 @@ def in_doubt_total(view: View) -> int:
 
 def message(view: View, message_id: bytes, *, with_decisions: bool = True) -> MessageInfo | None:
     """Return a message's location by its 16-byte id, or None once its frame has expired and it is not delayed."""
-    if len(message_id) != 16:
+    if len(message_id) != keys.MESSAGE_ID_BYTES:
         return None
     draft = reading(view)
-    instance = int.from_bytes(message_id[:8], "big")
-    sequence = int.from_bytes(message_id[8:12], "big")
-    position = int.from_bytes(message_id[12:], "big")
+    instance, sequence = keys.half_name(message_id[keys.MESSAGE_FRAME])
+    position = keys.position_in_frame(message_id)
     frame = draft.get(keys.frame_key(instance, sequence), FrameState)
     if frame is None:
         if (waiting := cancellation.waiting(draft, message_id)) is None:
