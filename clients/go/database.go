@@ -16,34 +16,47 @@ import (
 )
 
 const (
-	// fenceIDsMax is the most ids that one transaction fences, since one locked id makes all of them wait. After
-	// lockedMax lock timeouts, the rest of a check stays undecided.
+	// fenceIDsMax is the most ids that one transaction fences, since one locked id makes all of them wait.
 	fenceIDsMax = 20
-	lockedMax   = 3
-	formerMax   = 64
+	// lockedMax is the number of locked ids after which the rest of a check stays undecided. Each costs a lock timeout.
+	lockedMax = 3
+	// formerMax is the most replaced servers that a process remembers.
+	formerMax = 64
 	// confirmedMax is the most markers that wait for deletion. Further ones are left to the sweep.
-	confirmedMax   = 50_000
+	confirmedMax = 50_000
+	// deleteInterval is how long confirmed markers wait for deletion, unless they fill a statement sooner.
 	deleteInterval = 10 * time.Second
-	// sweepInterval is shorter than the hour for which the cluster remembers a decision.
+	// sweepInterval is shorter than the hour for which the cluster remembers a decision, so that a leftover marker is
+	// found while the broker still knows its transaction.
 	sweepInterval = 10 * time.Minute
+	// sweepDelay keeps the first sweep out of the way of the program's start.
+	sweepDelay = time.Second
+	// leftAfter is the age at which a marker counts as left over. If its commit is still in flight, a sweep is harmless.
+	leftAfter = time.Minute
+	// sweptSpan is how far back a sweep looks from there. The broker has long forgotten older decisions.
+	sweptSpan = 24 * time.Hour
 	// A fence must outlive the longest database transaction, which could otherwise commit after its rollback.
 	fenceKept = 7 * 24 * time.Hour
 )
 
 // database is the part of a store that does not depend on the driver's types: checks, and the upkeep of the markers.
 type database struct {
-	client   *Client
-	dialect  tables.Dialect
+	client  *Client
+	dialect tables.Dialect
+	// beginOwn begins a transaction of the client's own, apart from those of the application.
 	beginOwn func(context.Context) (tables.Transaction, error)
 
-	// home is the pool's database, as the last heartbeat found it.
-	home       atomic.Pointer[tables.Identity]
-	opening    chan struct{} // held during the first heartbeat
+	// home is the pool's database, as the last heartbeat found it. It is nil until open has succeeded.
+	home atomic.Pointer[tables.Identity]
+	// opening is held during the first heartbeat. Unlike a mutex, it lets a waiting caller leave when its ctx ends.
+	opening chan struct{}
+	// wakeBeat and wakeDelete run the heartbeat and deleteMarkers ahead of their intervals.
 	wakeBeat   chan struct{}
 	wakeDelete chan struct{}
 
 	mu sync.Mutex
-	// former are the servers that this process has seen replaced. Their stamps outlast them for a moment.
+	// former are the servers that this process has seen replaced, oldest first. Producers go on using such a stamp
+	// until each has noticed the change, so it still counts as this database.
 	former []tables.Stamp
 	// deletable are the markers whose commits the cluster has confirmed.
 	deletable []string
@@ -57,7 +70,7 @@ func (db *database) own(ctx context.Context, work func(context.Context, tables.C
 	if err != nil {
 		return db.dialect.Explain(err)
 	}
-	defer db.rollBack(ctx, tx)
+	defer db.rollBack(ctx, tx) // After a commit, this changes nothing.
 	if err := work(ctx, tables.Conn{Dialect: db.dialect, Querier: tx}); err != nil {
 		return db.dialect.Explain(err)
 	}
@@ -84,7 +97,7 @@ func (db *database) open(ctx context.Context) error {
 		return ctx.Err()
 	}
 	if db.home.Load() != nil {
-		return nil
+		return nil // Another caller has opened it meanwhile.
 	}
 	if err := db.heartbeat(ctx); err != nil {
 		return explain(err)
@@ -92,8 +105,8 @@ func (db *database) open(ctx context.Context) error {
 	db.client.answerChecks()
 	db.every(tables.HeartbeatInterval, tables.HeartbeatInterval, db.wakeBeat, db.heartbeat)
 	db.every(deleteInterval, deleteInterval, db.wakeDelete, db.deleteMarkers)
-	after := ""
-	db.every(time.Second, sweepInterval, nil, func(ctx context.Context) error {
+	after := "" // The id at which the next sweep of markers continues.
+	db.every(sweepDelay, sweepInterval, nil, func(ctx context.Context) error {
 		return errors.Join(db.sweepFences(ctx), db.sweepMarkers(ctx, &after))
 	})
 	return nil
@@ -121,13 +134,16 @@ func (db *database) every(pause, interval time.Duration, wake chan struct{}, wor
 			case <-ctx.Done():
 				return
 			}
-			if pause = interval; ctx.Err() == nil {
-				if err := work(ctx); err != nil {
-					db.client.logRarely(slog.LevelWarn, "", "tallymq: the upkeep of the tables failed, and will be "+
-						"repeated", "error", explain(err))
-					pause = min(interval, tables.HeartbeatInterval)
-					sleep(ctx, time.Second)
-				}
+			if ctx.Err() != nil {
+				return // A select chooses at random if the timer or wake is ready too.
+			}
+			pause = interval
+			if err := work(ctx); err != nil {
+				db.client.logRarely(slog.LevelWarn, "", "tallymq: the upkeep of the tables failed, and will be "+
+					"repeated", "error", explain(err))
+				// Retry within a minute. But wait a second in any case, since wake may fire with every transaction.
+				pause = min(interval, tables.HeartbeatInterval)
+				sleep(ctx, time.Second)
 			}
 		}
 	})
@@ -145,21 +161,28 @@ func (db *database) heartbeat(ctx context.Context) error {
 		}
 		return conn.Heartbeat(ctx, found.Stamp())
 	})
+	// With a name, the probe of tallymq_txn has passed, so the error is about tallymq_relay. Transactions work without it.
 	if found.Name != "" && (tables.IsMissingTable(err) || tables.IsForbidden(err)) {
 		db.client.logRarely(slog.LevelWarn, "", "tallymq: tallymq_relay cannot be written, so transactions that a "+
 			"restart or failover of the database aborts may stay in doubt", "error", err)
 	} else if err != nil {
 		return err
 	}
-	if before := db.home.Swap(&found); before != nil && before.Name == found.Name && before.Server != found.Server {
+	before := db.home.Swap(&found)
+	// The same database on another server means a restart or a failover.
+	if before != nil && before.Name == found.Name && before.Server != found.Server {
 		db.mu.Lock()
 		defer db.mu.Unlock()
-		db.former = append(db.former[max(0, len(db.former)-formerMax+1):], before.Stamp())
+		db.former = append(db.former, before.Stamp())
+		if len(db.former) > formerMax {
+			db.former = db.former[1:]
+		}
 	}
 	return nil
 }
 
-// stampOf returns the stamp for the messages of a transaction whose database has this key.
+// stampOf returns the stamp for the messages of a transaction whose database has this key. An unchanged key saves
+// the queries of Identify. SQLite has no key.
 func (db *database) stampOf(ctx context.Context, conn tables.Conn, key string) (tables.Stamp, error) {
 	home := db.home.Load()
 	if key != "" && key == home.Key {
@@ -184,6 +207,7 @@ func (db *database) stampOf(ctx context.Context, conn tables.Conn, key string) (
 // and only once a fence has taken its place.
 func (db *database) resolve(ctx context.Context, named tables.Stamp, preparedMs int64, halves []*Half) map[string]Decision {
 	decisions := map[string]Decision{}
+	// The decisions from before an error stand. The broker checks the other messages again.
 	failed := func(err error) map[string]Decision {
 		db.client.logRarely(slog.LevelWarn, "", "tallymq: a check failed in the database, and will be repeated",
 			"error", explain(err))
@@ -210,6 +234,7 @@ func (db *database) resolve(ctx context.Context, named tables.Stamp, preparedMs 
 			"it waits for a client of the kind that prepared it", "id", ids[0])
 		return decisions
 	}
+	// A queue of work: a chunk that meets a lock returns to its end as single ids, so that the others get decided.
 	chunks := slices.Collect(slices.Chunk(ids, fenceIDsMax))
 	for locked := 0; len(chunks) > 0 && locked < lockedMax; {
 		chunk := chunks[0]
@@ -230,11 +255,23 @@ func (db *database) resolve(ctx context.Context, named tables.Stamp, preparedMs 
 			return failed(err)
 		default:
 			for id, state := range states {
-				decisions[id] = map[tables.State]Decision{tables.Marker: Commit, tables.Fence: Rollback}[state]
+				decisions[id] = decisionOf(state)
 			}
 		}
 	}
 	return decisions
+}
+
+// decisionOf returns what a row proves after an attempt to fence. It is a marker if the transaction has committed
+// since the first look.
+func decisionOf(state tables.State) Decision {
+	switch state {
+	case tables.Marker:
+		return Commit
+	case tables.Fence:
+		return Rollback
+	}
+	return Undecided
 }
 
 // markers returns the ids that have a marker which a failover cannot lose.
@@ -262,7 +299,8 @@ func (db *database) fence(ctx context.Context, named tables.Stamp, preparedMs in
 			if err != nil {
 				return err
 			}
-			if isForeign = !holds; isForeign {
+			if !holds {
+				isForeign = true
 				return conn.NoteForeign(ctx, db.client.config.Service, named)
 			}
 		}
@@ -285,6 +323,7 @@ func (db *database) confirmed(id ID) {
 	}
 }
 
+// deleteMarkers deletes the confirmed markers. After an error, the rest wait for the next time.
 func (db *database) deleteMarkers(ctx context.Context) error {
 	db.mu.Lock()
 	ids := db.deletable
@@ -296,7 +335,9 @@ func (db *database) deleteMarkers(ctx context.Context) error {
 		if err != nil {
 			db.mu.Lock()
 			defer db.mu.Unlock()
-			db.deletable = append(ids, db.deletable...)[:min(len(ids)+len(db.deletable), confirmedMax)]
+			// More may have been confirmed meanwhile. Those beyond the limit are left to the sweep.
+			waiting := append(ids, db.deletable...)
+			db.deletable = waiting[:min(len(waiting), confirmedMax)]
 			return err
 		}
 		ids = ids[len(chunk):]
@@ -306,14 +347,18 @@ func (db *database) deleteMarkers(ctx context.Context) error {
 
 // sweepFences deletes the fences that are old by the database's clock, which also dated them.
 func (db *database) sweepFences(ctx context.Context) error {
-	for after, isDone := "", false; !isDone; {
+	// Each page has a transaction of its own, and so its own timeout.
+	after := ""
+	for isDone := false; !isDone; {
 		err := db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
 			nowMs, err := conn.ClockMs(ctx)
 			if err != nil {
 				return err
 			}
-			page, err := conn.Old(ctx, tables.Fence, after, 0, nowMs-fenceKept.Milliseconds())
-			if isDone = len(page) == 0; isDone {
+			const sinceMs = 0
+			page, err := conn.Old(ctx, tables.Fence, after, sinceMs, nowMs-fenceKept.Milliseconds())
+			if len(page) == 0 {
+				isDone = true
 				return err
 			}
 			after = page[len(page)-1]
@@ -330,9 +375,11 @@ func (db *database) sweepFences(ctx context.Context) error {
 // A marker that the cluster does not know stays, and does no harm.
 func (db *database) sweepMarkers(ctx context.Context, after *string) error {
 	var page []string
-	beforeMs := db.client.cluster.nowMs() - time.Minute.Milliseconds()
+	// Unlike a fence, a marker is dated by the broker's clock.
+	beforeMs := db.client.cluster.nowMs() - leftAfter.Milliseconds()
+	sinceMs := beforeMs - sweptSpan.Milliseconds()
 	if err := db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
-		page, err = conn.Old(ctx, tables.Marker, *after, beforeMs-(24*time.Hour).Milliseconds(), beforeMs)
+		page, err = conn.Old(ctx, tables.Marker, *after, sinceMs, beforeMs)
 		return err
 	}); err != nil {
 		return err
@@ -346,11 +393,12 @@ func (db *database) sweepMarkers(ctx context.Context, after *string) error {
 		*after = text
 	}
 	if len(page) < tables.IDsMax {
-		*after = ""
+		*after = "" // That was the last page, so the next sweep starts over.
 	}
 	return nil
 }
 
+// sweepMarker asks the broker about a leftover marker, and queues it for deletion if the commit is known there.
 func (db *database) sweepMarker(ctx context.Context, id ID) error {
 	var reply pb.GetTransactionReply
 	err := db.client.cluster.callAny(ctx, pb.Admin_GetTransaction_FullMethodName,
@@ -358,6 +406,7 @@ func (db *database) sweepMarker(ctx context.Context, id ID) error {
 	found := reply.GetTransaction()
 	switch {
 	case errors.Is(err, &Error{Name: "UNKNOWN_TRANSACTION"}) || errors.Is(err, &Error{Name: "PERMISSION_DENIED"}):
+		// Nothing confirms the commit, so the marker stays.
 	case err != nil:
 		return err
 	case found.GetProducerGroup() != db.client.config.Service: // Another service shares the database.

@@ -36,6 +36,7 @@ TOMBSTONES_MAX = 500_000
 """Most consecutive tombstones skipped at once, which blocks the event loop for about 80 ms."""
 
 _SPAN_BASE = 1 << 32
+"""A span is packed as `start * _SPAN_BASE + length`, so packed spans sort by their start."""
 
 
 @dataclass(slots=True)
@@ -43,14 +44,19 @@ class LiveBatches:
     """The live batches of one entry. A span is packed into one number, because there may be a million."""
 
     references: int = 0
+    """How many references to the entry the scan has found, including those that keep no batch."""
     _whole: array[int] = field(default_factory=lambda: array("Q"))
+    """The spans of the batches of which one reference needs every record. A span may occur several times."""
     _dead_bits: dict[int, int] = field(default_factory=dict)
+    """By span, the records that no partial reference needs. They are live anyway if the span is in `_whole` too."""
     _topics: dict[int, str] = field(default_factory=dict)
+    """The topic of each span in `_dead_bits`, so that an erasure can name the topics in which it leaves messages."""
 
     def add(self, reference: Reference, records: int, topic: str) -> None:
         """Mark a batch as live, because of the records with these bits."""
         span = reference.start * _SPAN_BASE + reference.length
         if dead := bits.full(reference.count) & ~records:
+            # Several references may share a batch. A record is dead only if none of them needs it.
             self._dead_bits[span] = self._dead_bits.get(span, dead) & dead
             self._topics[span] = topic
         else:
@@ -95,8 +101,10 @@ class Marker:
         self._marks = Marks()
 
     def run(self, segments: Sequence[int]) -> Generator[bool, None, Marks]:
-        """Mark as many of the first segments as the limit allows, in slices."""
+        """Mark as many of the first segments as the limit allows. Yield wherever the caller may pause."""
+        # The entries in these segments, by shard and index.
         locations = defaultdict[int, dict[int, Location]](dict)
+        # Both count by segment. An entry counts whole until `_mark_shard` has found what a copy can leave out.
         references = Counter(dict.fromkeys(segments, 0))
         live_bytes = Counter[int]()
         for shard, state in sorted(self._states.items()):
@@ -107,16 +115,19 @@ class Marker:
                         references[location.segment] += reference_count(state.view, index)
                         live_bytes[location.segment] += HEADER_BYTES + location.length
                 yield True
+        # Drop the last segments until the marks fit into memory. One always stays, or it could never be compacted.
         while len(references) > 1 and references.total() > REFERENCES_MAX:
             references.popitem()
         self._marks.live_bytes = {number: live_bytes[number] for number in references}
         for shard, found in locations.items():
-            # The store soon compacts so many tombstones, and a later scan then succeeds.
+            # If the scan gives up, the shard's entries stay whole. The store soon compacts so many tombstones, and a
+            # later scan then succeeds.
             with suppress(TooManyTombstones):
                 yield from self._mark_shard(shard, found)
         return self._marks
 
     def _mark_shard(self, shard: int, locations: Mapping[int, Location]) -> Iterator[bool]:
+        """Add the live batches of a shard's entries to the marks, and deduct the dead ones from `live_bytes`."""
         generation = self._states[shard].generation
         live_bytes = self._marks.live_bytes
         entries = defaultdict[int, LiveBatches](LiveBatches)
@@ -124,16 +135,27 @@ class Marker:
             view = SnapshotView(reader, shard, generation)
             for page in reference_pages(view):
                 for reference, records, topic in page:
-                    if (location := locations.get(reference.index)) and location.segment in live_bytes:
-                        entries[reference.index].references += 1
-                        if records or self._keeps_decided:
-                            entries[reference.index].add(reference, records or bits.full(reference.count), topic)
+                    location = locations.get(reference.index)
+                    # `locations` still has the entries of the segments that `run` has dropped.
+                    if location is None or location.segment not in live_bytes:
+                        continue
+                    entry = entries[reference.index]
+                    entry.references += 1
+                    if records:
+                        entry.add(reference, records, topic)
+                    elif self._keeps_decided:
+                        # Only a decided half batch needs no record.
+                        entry.add(reference, bits.full(reference.count), topic)
                 yield True
             work = 0
             for index, entry in entries.items():
                 if entry.references == reference_count(view, index):
                     self._marks.entries[shard, generation, index] = entry
-                    live_bytes[locations[index].segment] -= max(locations[index].length - sparse_bytes(entry.spans), 0)
+                    location = locations[index]
+                    # A sparse copy also stores the list of its spans, so it may save nothing.
+                    saved_bytes = max(location.length - sparse_bytes(entry.spans), 0)
+                    live_bytes[location.segment] -= saved_bytes
+                # Sorting an entry's spans takes time for each reference, so those are what a slice counts.
                 work += entry.references
                 if work >= PAGE:
                     work = 0

@@ -105,7 +105,10 @@ class Tables:
                 if each.group in groups:
                     self.inboxes[message.message_id, each.group] = yield from _in_inbox(dialect, message, each)
                 else:
-                    reason = "This inbox has no rows of it. If it is the right one, name the group."
+                    reason = (
+                        f"This inbox has no rows for group {each.group}. "
+                        f"If {each.group} uses this database, pass `--group {each.group}`."
+                    )
                     self._search.note(f"group {each.group}", reason, is_stored=False)
         if _ID.fullmatch(identity := self._query.key.lower()):
             # A row may outlive its message.

@@ -131,7 +131,10 @@ def create(
     """
     if checks and (group or start):
         raise click.UsageError("--group and --start-at do not apply to checks.")
-    name, secret = source if checks else group or f"{source}.webhook", _secret(secret_file)
+    name = group or f"{source}.webhook"
+    if checks:
+        name = source
+    secret = _secret(secret_file)
     settings: dict[str, Any] = {"secret": secret, "topic": None if checks else source, "checks": checks}
     settings |= {"concurrency": concurrency, "request_timeout": length(timeout_ms), "start_at": start}
     if changes_group := _changes_group(group_flags, checks=checks):

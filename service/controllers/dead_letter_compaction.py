@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import google_crc32c
 
@@ -24,44 +25,69 @@ from tallymq.txn.model.state import DeadState
 from tallymq.txn.model.types import MACHINE_VERSION_12, Batch
 from tallymq.txn.queries import lookup
 
-RUNS_MAX, BYTES_MAX = 256, 256 << 10
-"""Per command. A larger run goes alone."""
+RUNS_MAX = 256
+BYTES_MAX = 256 << 10
+"""The limits of one command. A larger run goes alone."""
 
-Run = tuple[int, int, bytes]
-"""The first offset, the number of records, and the records."""
+
+class Run(NamedTuple):
+    """Dead letters with consecutive offsets and consecutive records, which become one batch of the copy."""
+
+    first_offset: int
+    record_count: int
+    records: bytes
 
 
 async def compact(cluster: Cluster, shard: Shard, position: GroupPosition, states: Sequence[DeadState]) -> None:
     """Compact those of a group's dead letters that their queue no longer has. Raises Refused."""
     queue = lookup.queue(shard.view, position.topic, position.queue) if shard.is_leader else None
-    until = 0 if queue is None or queue.dropping else queue.first_offset
-    wanted = [dead for dead in states if not dead.is_compacted and dead.first_offset < until]
+    if queue is None or queue.dropping:
+        return
+    # While the queue has a message, it keeps the original entry anyway, and a copy would only take more space.
+    wanted = [dead for dead in states if not dead.is_compacted and dead.first_offset < queue.first_offset]
     if not wanted or not await enable_version(cluster, shard, MACHINE_VERSION_12):
         return
-    runs, size = list[Run](), 0
+    runs: list[Run] = []
+    size_bytes = 0
     try:
         for dead in wanted:
             await cluster.query_slice.pause()
             batch = Sliced(shard.read(dead.entry.source.reference))
-            for offset, record, count in runs_of(dead):
-                records = batch.cut(bits.full(count) << record)
-                if runs and (len(runs) == RUNS_MAX or size + len(records) > BYTES_MAX):
+            for first_offset, first_record, count in runs_of(dead):
+                records = batch.cut(bits.full(count) << first_record)
+                if runs and (len(runs) == RUNS_MAX or size_bytes + len(records) > BYTES_MAX):
                     await _store(cluster, shard, position, runs)
-                    runs, size = [], 0
-                runs.append((offset, count, records))
-                size += len(records)
+                    runs = []
+                    size_bytes = 0
+                runs.append(Run(first_offset, count, records))
+                size_bytes += len(records)
         await _store(cluster, shard, position, runs)
     except RaftLogError as error:
         raise cluster.error_of(shard, error) from error
 
 
 async def _store(cluster: Cluster, shard: Shard, position: GroupPosition, runs: Sequence[Run]) -> None:
-    """Propose one command, then pause for as long as that took."""
-    topic, queue, began_s = position.topic, position.queue, asyncio.get_running_loop().time()
-    batches = [
-        Batch(topic, queue, 0, count, 0, len(records), google_crc32c.value(records)) for _, count, records in runs
-    ]
-    offsets = tuple([offset for offset, _, _ in runs])
-    command = CompactDeadLetters(position.group, topic, position.topic_id, queue, offsets, tuple(batches))
-    await outcome_of(cluster.propose(shard, command, [records for _, _, records in runs]))
+    """Propose one command, then pause for as long as that took, so that copying runs at most half of the time."""
+    began_s = asyncio.get_running_loop().time()
+    command = CompactDeadLetters(
+        group=position.group,
+        topic=position.topic,
+        topic_id=position.topic_id,
+        queue=position.queue,
+        offsets=tuple(run.first_offset for run in runs),
+        batches=tuple(_batch_of(position, run) for run in runs),
+    )
+    await outcome_of(cluster.propose(shard, command, [run.records for run in runs]))
     await asyncio.sleep(asyncio.get_running_loop().time() - began_s)
+
+
+def _batch_of(position: GroupPosition, run: Run) -> Batch:
+    return Batch(
+        topic=position.topic,
+        queue=position.queue,
+        queue_count=0,  # This command does not read it.
+        count=run.record_count,
+        start=0,  # Encoding the entry sets it.
+        length=len(run.records),
+        crc32c=google_crc32c.value(run.records),
+    )

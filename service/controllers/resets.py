@@ -26,7 +26,9 @@ from tallymq.txn.model.types import QueueTarget
 from tallymq.txn.queries import lookup, resets
 
 PAGE = 16
+"""How many pending resets are read at once. The event loop gets a turn after each page."""
 PROPOSED_AT_ONCE = 64
+"""How many queues' commands are proposed together, before their results are awaited."""
 POLL_MS = 20
 """The first pause while a reset is pending, since other nodes do not report their progress. It doubles."""
 
@@ -40,6 +42,7 @@ class Resets:
         self._cluster = cluster
         self.alarm = Alarm(cluster.now_ms, self._advance_all, log.bind(work="resets"))
         self._pause_ms = POLL_MS
+        """The pause after the next round. It doubles with each round, up to `RETRY_MS`, until `wake` is called."""
 
     def wake(self) -> None:
         """Run soon."""
@@ -47,41 +50,62 @@ class Resets:
         self.alarm.ring()
 
     async def _advance_all(self) -> None:
-        pause_ms, self._pause_ms = self._pause_ms, min(2 * self._pause_ms, RETRY_MS)
+        pause_ms = self._pause_ms
+        self._pause_ms = min(2 * pause_ms, RETRY_MS)
         last = None
-        while page := resets.pending(self._cluster.metadata.view, last, PAGE):
+        while page := resets.pending(self._cluster.metadata.view, after=last, limit=PAGE):
+            # Only a round that finds a pending reset schedules another, so an idle node does not poll.
             self.alarm.set_due(self._cluster.now_ms() + pause_ms)
-            for last in page:
+            for pending in page:
                 try:
-                    await self._advance(last)
+                    await self._advance(pending)
                 except Refused as refused:
-                    log.debug("reset is delayed", group=last.group, topic=last.reset.topic, error=refused.name)
+                    # The next round repeats this reset, and the others need not wait for it.
+                    log.debug("reset is delayed", group=pending.group, topic=pending.reset.topic, error=refused.name)
+            last = page[-1]
             await asyncio.sleep(0)
 
     async def _advance(self, pending: PendingReset) -> None:
-        cluster, reset = self._cluster, pending.reset
-        topic, record = cluster.find_topic(reset.topic), lookup.group_record(cluster.metadata.view, pending.group)
-        is_live = record is not None and record.info is not None and record.deletion == pending.deletion
+        """Reset the queues whose shards this node leads. On the metadata leader, end the reset if all are done."""
+        cluster = self._cluster
+        reset = pending.reset
+        by_shard = self._targets_by_shard(pending)
+        # The index of the metadata in which the group was just found. This replica may lag behind its deletion.
         metadata_index = cluster.metadata.applied_index
-        by_shard = defaultdict[int, list[QueueTarget]](list)
-        if is_live and topic is not None and topic.topic_id == pending.topic_id:
-            for target in pending.targets:
-                by_shard[topic.queue_shards[target.queue]].append(target)
 
         async def advance_shard(shard: Shard) -> bool:
+            """Return whether the shard is known to have reset its queues."""
             targets = by_shard[shard.number]
             if shard.is_leader:
                 require_deletions_seen(shard, metadata_index)
                 await self._carry_out(shard, pending, targets)
                 return True
-            arguments = (pending.group, pending.topic_id, [each.queue for each in targets], reset.time_ms)
-            return cluster.metadata.is_leader and await cluster.query(has_reset, shard, *arguments)
+            if not cluster.metadata.is_leader:
+                # Only the node that ends the reset needs to know.
+                return False
+            queues = [each.queue for each in targets]
+            return await cluster.query(has_reset, shard, pending.group, pending.topic_id, queues, reset.time_ms)
 
         done, errors = await ask_each(advance_shard, [cluster.shards[number] for number in by_shard])
         if errors:
+            # The caller only logs the error, so that of the lowest shard stands for all.
             raise errors[min(errors)]
         if cluster.metadata.is_leader and all(done.values()):
             await cluster.require(cluster.metadata, EndReset(pending.group, reset.topic, reset.time_ms))
+
+    def _targets_by_shard(self, pending: PendingReset) -> dict[int, list[QueueTarget]]:
+        """Return the queues to reset. There are none if the group or the topic was deleted, so the reset just ends.
+
+        A name may be in use again, so this compares the group's last deletion and the topic's id.
+        """
+        topic = self._cluster.find_topic(pending.reset.topic)
+        record = lookup.group_record(self._cluster.metadata.view, pending.group)
+        is_same_group = record is not None and record.info is not None and record.deletion == pending.deletion
+        by_shard = defaultdict[int, list[QueueTarget]](list)
+        if is_same_group and topic is not None and topic.topic_id == pending.topic_id:
+            for target in pending.targets:
+                by_shard[topic.queue_shards[target.queue]].append(target)
+        return by_shard
 
     async def _carry_out(self, shard: Shard, pending: PendingReset, targets: list[QueueTarget]) -> None:
         """Reset queues in ascending order: an added queue must not deliver again before its parent is moved back."""
@@ -93,6 +117,7 @@ class Resets:
         await require_version(self._cluster, shard)
         for start in range(0, len(commands), PROPOSED_AT_ONCE):
             proposals = (self._cluster.require(shard, each) for each in commands[start : start + PROPOSED_AT_ONCE])
+            # Wait for every proposal before raising, so that none is still in flight in the next round.
             for result in await asyncio.gather(*proposals, return_exceptions=True):
                 if isinstance(result, BaseException):
                     raise result

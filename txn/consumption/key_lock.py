@@ -65,21 +65,24 @@ def scan(
     for every message scanned.
     """
     scanned: list[tuple[int, int]] = []
-    free = wanted = 0
+    free = 0
+    free_count = 0
     if not offsets or records_max <= 0:
         return free, scanned
+    # How many more messages of each key may be leased.
     left: dict[int, int] = {}
+    # Only an in-flight message holds a lock, so a group without any saves a range read for each key.
     has_locks = has_in_flight(cursor)
-    for offset, key_hash in key_hashes_at(draft, cursor_id[:12], start, offsets):
+    for offset, key_hash in key_hashes_at(draft, cursor_id[keys.QUEUE_ID], start, offsets):
         if key_hash not in left:
             is_busy = has_locks and _first(draft, cursor_id, key_hash) is not None
             left[key_hash] = 0 if is_busy else key_records_max
         if left[key_hash]:
             left[key_hash] -= 1
             free |= 1 << (offset - start)
-            wanted += 1
+            free_count += 1
         scanned.append((offset, key_hash))
-        if wanted == records_max:
+        if free_count == records_max:
             break
     return free, scanned
 
@@ -104,7 +107,8 @@ def queue_up(
     end = scanned[-1][0] + 1
     for offset, key_hash in scanned:
         draft.put(keys.lock_key(cursor_id, key_hash, offset), MARK)
-    behind = (offsets & bits.full(end - leased.first_offset)) ^ taken
+    scanned_bits = offsets & bits.full(end - leased.first_offset)
+    behind = scanned_bits ^ taken
     for in_flight, members in (*in_runs(leased, taken), *in_runs(_behind(leased), behind)):
         put_range(draft, cursor_id, members, in_flight)
     return replace(cursor, next_offset=end, behind=cursor.behind + behind.bit_count())
@@ -117,15 +121,17 @@ def _behind(in_flight: InFlightRange) -> InFlightRange:
 
 def following(draft: Draft, cursor_id: bytes, offset: int, count: int) -> list[tuple[int, int]]:
     """Return at most `count` messages that follow `offset` in its key's lock queue, as (first offset, count) runs."""
-    ((_, key_hash),) = key_hashes_at(draft, cursor_id[:12], offset, 1)
+    ((_, key_hash),) = key_hashes_at(draft, cursor_id[keys.QUEUE_ID], first_offset=offset, outstanding=1)
     start = keys.lock_key(cursor_id, key_hash, offset + 1)
     found: list[tuple[int, int]] = []
-    for key, _ in draft.range(start, keys.end_of(start[:-8]), count, Mark):
-        each = keys.number_at(key, -8)
-        if found and sum(found[-1]) == each:
-            found[-1] = (found[-1][0], found[-1][1] + 1)
-        else:
-            found.append((each, 1))
+    for key, _ in draft.range(start, keys.lock_queue_end(start), count, Mark):
+        follower = keys.offset_in(key)
+        if found:
+            run_start, run_length = found[-1]
+            if follower == run_start + run_length:
+                found[-1] = (run_start, run_length + 1)
+                continue
+        found.append((follower, 1))
     return found
 
 
@@ -137,16 +143,17 @@ def reblock(
     The caller has already cut the failed messages, `outstanding`, out of their range. Every leased message that follows
     a failed message of the same key is revoked and blocked too.
     """
+    # The lowest failed offset of each key.
     foremost: dict[int, int] = {}
-    for offset, key_hash in key_hashes_at(draft, cursor_id[:12], in_flight.first_offset, outstanding):
+    for offset, key_hash in key_hashes_at(draft, cursor_id[keys.QUEUE_ID], in_flight.first_offset, outstanding):
         foremost.setdefault(key_hash, offset)
     firsts = 0
     for key_hash, offset in foremost.items():
+        # An earlier message of the key may still be leased, and then keeps the lock.
         if _first(draft, cursor_id, key_hash) == offset:
             firsts |= 1 << (offset - in_flight.first_offset)
-        cursor = _revoke(
-            draft, cursor_id, cursor, keys.lock_key(cursor_id, key_hash, offset + 1), in_flight, outstanding
-        )
+        start = keys.lock_key(cursor_id, key_hash, offset + 1)
+        cursor = _revoke(draft, cursor_id, cursor, start, failed=in_flight, outstanding=outstanding)
     others = outstanding ^ firsts
     for part, members in in_runs(_behind(in_flight), others):
         put_range(draft, cursor_id, members, part)
@@ -163,12 +170,14 @@ def _revoke(
     """
     for last_offset, in_flight, members in _leased_behind(draft, cursor_id, start, failed, outstanding):
         delete_range(draft, cursor_id, last_offset, in_flight)
-        left, behind = bits.unpack(in_flight.outstanding), replace(_behind(in_flight), suspect=failed.suspect)
+        left = bits.unpack(in_flight.outstanding)
+        behind = replace(_behind(in_flight), suspect=failed.suspect)
+        # Ranges must not overlap, so the messages that stay leased are split around each revoked one.
         for number in bits.numbers(members):
             if below := left & bits.full(number):
                 put_range(draft, cursor_id, below, in_flight)
             put_range(draft, cursor_id, 1 << number, behind)
-            left = left >> (number + 1) << (number + 1)
+            left &= ~bits.full(number + 1)
         put_range(draft, cursor_id, left, in_flight)
         count = members.bit_count()
         cursor = replace(cursor, leased=cursor.leased - count, behind=cursor.behind + count)
@@ -179,18 +188,25 @@ def _leased_behind(
     draft: Draft, cursor_id: bytes, start: bytes, failed: InFlightRange, outstanding: int
 ) -> Iterator[tuple[int, InFlightRange, int]]:
     """Yield what `_revoke` takes back: the last offset, state and affected bits of each range."""
-    until, last_offset, in_flight, members = keys.end_of(start[:-8]), -1, failed, 0
+    until = keys.lock_queue_end(start)
+    # The range whose revoked bits `members` collects. No offset is below -1, so the first message looks its range up.
+    last_offset = -1
+    in_flight = failed
+    members = 0
     while True:
         waiters = draft.range(start, until, _CHUNK, Mark)
         for key, _ in waiters:
-            offset = keys.number_at(key, -8)
-            if outstanding >> (offset - failed.first_offset) & 1:
+            offset = keys.offset_in(key)
+            has_failed = outstanding >> (offset - failed.first_offset) & 1
+            if has_failed:
+                # It is in no range now, and `reblock` stores it.
                 continue
             if offset > last_offset:
                 if members:
                     yield last_offset, in_flight, members
                 last_offset, in_flight = next(overlapping(draft, cursor_id, offset, offset + 1))
                 members = 0
+            # The leased messages of a key are at the front of its lock queue, so none follows a blocked one.
             if in_flight.lease == 0:
                 return
             members |= 1 << (offset - in_flight.first_offset)
@@ -206,14 +222,18 @@ def done(draft: Draft, cursor_id: bytes, cursor: CursorState, first_offset: int,
     cursor = pass_on(draft, cursor_id, cursor, unlock(draft, cursor_id, first_offset, outstanding))
     queue = draft.get(keys.queue_key(cursor.topic, keys.queue_number_of(cursor_id)), QueueState)
     if queue is not None and queue.split is not None:
+        # A queue that has taken keys over from this one waits until the group has finished their messages here.
         growth.wake_descendants(draft, cursor_id, cursor, queue, first_offset)
     return cursor
 
 
 def unlock(draft: Draft, cursor_id: bytes, first_offset: int, outstanding: int) -> dict[int, None]:
-    """Remove messages from their lock queues, and return their key hashes in order, for `pass_on`."""
+    """Remove messages from their lock queues, and return their key hashes in order, for `pass_on`.
+
+    The result is a dict that serves as an ordered set.
+    """
     freed: dict[int, None] = {}
-    for offset, key_hash in key_hashes_at(draft, cursor_id[:12], first_offset, outstanding):
+    for offset, key_hash in key_hashes_at(draft, cursor_id[keys.QUEUE_ID], first_offset, outstanding):
         draft.delete(keys.lock_key(cursor_id, key_hash, offset))
         freed[key_hash] = None
     return freed
@@ -221,7 +241,10 @@ def unlock(draft: Draft, cursor_id: bytes, first_offset: int, outstanding: int) 
 
 def pass_on(draft: Draft, cursor_id: bytes, cursor: CursorState, key_hashes: Iterable[int]) -> CursorState:
     """Give the lock of each of these keys to the first message in its lock queue."""
-    for key_hash in key_hashes if cursor.behind else ():
+    if not cursor.behind:
+        # No message is blocked, which saves a range read for each key.
+        return cursor
+    for key_hash in key_hashes:
         first = _first(draft, cursor_id, key_hash)
         if first is not None:
             cursor = _grant_lock(draft, cursor_id, cursor, first)
@@ -229,22 +252,24 @@ def pass_on(draft: Draft, cursor_id: bytes, cursor: CursorState, key_hashes: Ite
 
 
 def _grant_lock(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int) -> CursorState:
+    """Make the first message of a lock queue due at once, and wake the group."""
     last_offset, in_flight = next(overlapping(draft, cursor_id, offset, offset + 1))
     if in_flight.lease:
         # The message is already leased, together with the earlier messages of its key.
         return cursor
     assert in_flight.due_ms == 0, "a blocked message has no due time"
     cut_out(draft, cursor_id, last_offset, in_flight, 1 << (offset - in_flight.first_offset))
-    put_range(draft, cursor_id, 1, replace(in_flight, first_offset=offset, due_ms=draft.stamped_ms))
+    due = replace(in_flight, first_offset=offset, due_ms=draft.stamped_ms)
+    put_range(draft, cursor_id, outstanding=1, in_flight=due)
     draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     return replace(cursor, behind=cursor.behind - 1, waiting=cursor.waiting + 1)
 
 
 def _first(draft: Draft, cursor_id: bytes, key_hash: int) -> int | None:
     """Return the offset of the message that holds a key's lock, or None if the key is unlocked."""
-    start = keys.lock_key(cursor_id, key_hash, 0)
-    found = draft.range(start, keys.end_of(start[:-8]), 1, Mark)
-    return keys.number_at(found[0][0], -8) if found else None
+    start = keys.lock_key(cursor_id, key_hash, offset=0)
+    found = draft.range(start, keys.lock_queue_end(start), 1, Mark)
+    return keys.offset_in(found[0][0]) if found else None
 
 
 def key_hashes_at(draft: Draft, queue_id: bytes, first_offset: int, outstanding: int) -> Iterator[tuple[int, int]]:
@@ -255,4 +280,4 @@ def key_hashes_at(draft: Draft, queue_id: bytes, first_offset: int, outstanding:
         offset = first_offset + number
         while entry.first_offset + entry.count <= offset:
             entry = next(entries)
-        yield offset, keys.number_at(entry.key_hashes, (offset - entry.first_offset) << 3)
+        yield offset, keys.packed_number(entry.key_hashes, offset - entry.first_offset)

@@ -22,6 +22,7 @@ from tallymq.txn.model.types import MACHINE_VERSION_15, Struct
 from tallymq.txn.mqtt import layout, sessions
 
 JUMPS_MAX = 64
+"""The most jumps that are recorded, since all are in one stored value."""
 GRACE_MS = 30_000
 """The longest wait of delayed messages that a jump has made due. Clocks that booted wrong are usually right by then."""
 FULL_GRACE_JUMP_MS = 24 * 60 * 60 * 1000
@@ -36,16 +37,17 @@ _CONTINUATIONS = frozenset(
 
 
 class _Rescheduling(Struct, frozen=True):
-    """A RESCHEDULE timer's work: times from `since_ms` on move back by `back_ms`, in the keys from `start` on.
-
-    `from_ms` is the shard's time just before the step.
-    """
+    """The work that is left after a step back. It is the target of a RESCHEDULE timer."""
 
     since_ms: int
+    """Times from this one on move back."""
     back_ms: int
     from_ms: int
+    """The shard's time just before the step."""
     phase: int = 0
+    """The row of `_PHASES` that the scan has reached."""
     start: bytes = b""
+    """The key at which that phase resumes."""
 
 
 def step(draft: Draft, command: StepTime) -> Done:
@@ -53,31 +55,40 @@ def step(draft: Draft, command: StepTime) -> Done:
     state = jumps.state_of(draft)
     if (state.from_ms, state.to_ms) == (command.from_ms, command.to_ms):
         return Done()
-    recorded, highest_ms = list(state.jumps), state.highest_ms
+    recorded = list(state.jumps)
+    highest_ms = state.highest_ms
     if highest_ms:
+        # After a step back, `jumps.rising_ms` advances at half speed. Add what it has gained since the previous step.
         highest_ms += (command.from_ms - state.to_ms) // 2
     state = replace(state, from_ms=command.from_ms, to_ms=command.to_ms)
     if command.to_ms >= command.from_ms:
-        recorded.append(Jump(draft.index, command.from_ms, command.to_ms, _new_grace_ms(draft, command)))
+        recorded.append(Jump(draft.index, command.from_ms, command.to_ms, grace_ms=_new_grace_ms(draft, command)))
         if len(recorded) > JUMPS_MAX:
             _merge_smallest(recorded)
     else:
-        highest_ms, back_ms = max(highest_ms, command.from_ms), command.from_ms - command.to_ms
+        # Fencing tokens derive from `jumps.rising_ms`, so it must not follow the step.
+        highest_ms = max(highest_ms, command.from_ms)
+        back_ms = command.from_ms - command.to_ms
+        # A time before the end of the undone jumps was set before them, and is right. If the step is longer than all
+        # jumps, every time that is now in the future moves.
         since_ms = _undo(recorded, back_ms) or command.to_ms
-        state = replace(state, back_index=draft.index, lowest_ms=min(state.lowest_ms or command.to_ms, command.to_ms))
+        lowest_ms = min(state.lowest_ms, command.to_ms) if state.lowest_ms else command.to_ms
+        state = replace(state, back_index=draft.index, lowest_ms=lowest_ms)
         # The scan begins in this entry, because it cannot always tell work that is scheduled after the step.
-        reschedule(draft, encode(_Rescheduling(since_ms, back_ms, command.from_ms)))
+        reschedule(draft, encode(_Rescheduling(since_ms=since_ms, back_ms=back_ms, from_ms=command.from_ms)))
     draft.put(keys.CLOCK, replace(state, jumps=tuple(recorded), highest_ms=highest_ms))
     return Done()
 
 
 def _new_grace_ms(draft: Draft, command: StepTime) -> int | None:
-    """Return the wait after a new jump. The wait never ends before that of the previous jump."""
+    """Return the wait after a new jump, or None before the state machine version that stores it."""
     if draft.machine_version() < MACHINE_VERSION_15:
         return None
     grace_ms = GRACE_MS * (command.to_ms - command.from_ms) // FULL_GRACE_JUMP_MS
     if earlier := jumps.state_of(draft).jumps:
-        grace_ms = max(grace_ms, earlier[-1].to_ms + _grace_ms(earlier[-1]) - command.to_ms)
+        # Only the last jump postpones delayed messages, so its wait must not end before that of the previous jump.
+        previous_end_ms = earlier[-1].to_ms + _grace_ms(earlier[-1])
+        grace_ms = max(grace_ms, previous_end_ms - command.to_ms)
     return min(grace_ms, GRACE_MS)
 
 
@@ -89,7 +100,8 @@ def _merge_smallest(recorded: list[Jump]) -> None:
     """Add the smallest jump to its successor. That can only make an age shorter."""
     at = min(range(len(recorded) - 1), key=lambda each: recorded[each].to_ms - recorded[each].from_ms)
     smallest = recorded.pop(at)
-    recorded[at] = replace(recorded[at], from_ms=recorded[at].from_ms - (smallest.to_ms - smallest.from_ms))
+    successor = recorded[at]
+    recorded[at] = replace(successor, from_ms=successor.from_ms - (smallest.to_ms - smallest.from_ms))
 
 
 def _undo(recorded: list[Jump], back_ms: int) -> int:
@@ -98,6 +110,7 @@ def _undo(recorded: list[Jump], back_ms: int) -> int:
         jump = recorded.pop()
         back_ms -= jump.to_ms - jump.from_ms
         if back_ms < 0:
+            # The step undoes only a part of this jump, and `-back_ms` of it remain.
             recorded.append(replace(jump, to_ms=jump.from_ms - back_ms))
         if back_ms <= 0:
             return jump.to_ms
@@ -109,7 +122,9 @@ def postpone(draft: Draft, key: bytes) -> bool:
     due_ms, timer, rest = keys.timer_parts(key)
     if timer == keys.Timer.DELAYED:
         later_ms = _delayed_until_ms(draft, due_ms, rest)
-        timer, rest = keys.Timer.POSTPONED, key
+        # The due time is a part of the delayed messages' key, so the timer is wrapped instead of moved. See `restore`.
+        timer = keys.Timer.POSTPONED
+        rest = key
     elif timer in (keys.Timer.HALF, keys.Timer.FORGET_DELAYED_IDS, keys.Timer.FORGET_PURGED_IDS):
         later_ms = jumps.postponed_ms(draft, due_ms)
     else:
@@ -125,12 +140,17 @@ def _delayed_until_ms(draft: Draft, due_ms: int, rest: bytes) -> int:
     """Return when the last jump lets a DELAYED timer fire, or 0. The result keeps a queue's order of due times."""
     last = jumps.state_of(draft).jumps[-1]
     if not last.from_ms < due_ms <= last.to_ms + _grace_ms(last):
+        # The timer was due without the jump, or is due only after the wait.
         return 0
     if due_ms > last.to_ms:
+        # The jump did not pass over this timer, which waits only so that it does not overtake a postponed message.
         # Earlier timers have had their turn, so an earlier delayed message of this queue is a postponed one.
-        start, end = keys.delayed_key(rest[:12], 0, 0, 0), keys.delayed_key(rest[:12], due_ms, *keys.half_name(rest))
+        queue_id = rest[keys.QUEUE_ID]
+        start = keys.delayed_key(queue_id, due_ms=0, index=0, batch=0)
+        end = keys.delayed_key(queue_id, due_ms, *keys.half_name(rest))
         if not draft.range(start, end, 1, DelayedState):
             return 0
+    # The message waits for the delay that it had left when the time jumped, but no longer than the grace.
     return last.to_ms + min(due_ms - last.from_ms, _grace_ms(last))
 
 
@@ -145,9 +165,12 @@ def reschedule(draft: Draft, rest: bytes) -> None:
     work = decode(rest, _Rescheduling)
     for phase, (prefix, kind, move) in enumerate(_PHASES[work.phase :], work.phase):
         start = work.start if work.start.startswith(prefix) else prefix
-        # Timers that were due before the step, or soon after it, are the only ones that can be continuations.
-        end = keys.due_before(prefix, draft.stamped_ms + work.back_ms + GRACE_MS) if prefix == keys.TIMERS else None
-        page = draft.range(start, end or keys.end_of(prefix), PAGE, kind)
+        if prefix == keys.TIMERS:
+            # A continuation was due when it was set, or within the grace, so no later timer needs a visit.
+            end = keys.due_before(prefix, draft.stamped_ms + work.back_ms + GRACE_MS)
+        else:
+            end = keys.end_of(prefix)
+        page = draft.range(start, end, PAGE, kind)
         for key, _ in page:
             move(draft, key, work)
         if len(page) == PAGE:
@@ -157,17 +180,20 @@ def reschedule(draft: Draft, rest: bytes) -> None:
 
 
 def _moved_ms(time_ms: int, work: _Rescheduling) -> int:
+    """Return what a scheduled time becomes. A moved time is at least 1, because 0 means that nothing is scheduled."""
     return max(time_ms - work.back_ms, 1) if time_ms >= work.since_ms else time_ms
 
 
 def _move_range(draft: Draft, key: bytes, work: _Rescheduling) -> None:
-    in_flight, cursor_id = draft.get(key, InFlightRange), key[1:-8]
+    in_flight = draft.get(key, InFlightRange)
+    cursor_id = key[keys.KEY_CURSOR_ID]
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     assert in_flight is not None, "the key was just read"
-    # A lease that seems to have ended long before the step was granted or extended after it.
+    # A lease that seems to have ended long before the step was granted or extended after it. Moving it would
+    # end it at once.
     is_new = in_flight.lease and in_flight.due_ms < work.from_ms - GRACE_MS
     if in_flight.due_ms >= work.since_ms and cursor is not None and not is_new:
-        delete_range(draft, cursor_id, keys.number_at(key, -8), in_flight)
+        delete_range(draft, cursor_id, keys.offset_in(key), in_flight)
         moved = replace(in_flight, due_ms=_moved_ms(in_flight.due_ms, work))
         put_range(draft, cursor_id, bits.unpack(in_flight.outstanding), moved)
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
@@ -177,7 +203,8 @@ def _move_check(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     index, batch = keys.half_name(key)
     half = draft.get(keys.half_key(index, batch), HalfState)
     assert half is not None, "a half batch in doubt exists"
-    # For a delayed batch of a key-ordered queue, this time also says which records have entered their hold queues.
+    # For a delayed batch of a key-ordered queue, `prepared_ms` also says which records have entered their hold queues,
+    # so it must stay.
     if not (half.delayed and half.ordered_by_key):
         draft.put(keys.half_key(index, batch), replace(half, prepared_ms=_moved_ms(half.prepared_ms, work)))
     moved = CheckSent(index, batch, _moved_ms(half.next_check_ms, work), counted=False)
@@ -187,7 +214,8 @@ def _move_check(draft: Draft, key: bytes, work: _Rescheduling) -> None:
 def _move_locks(draft: Draft, key: bytes, work: _Rescheduling) -> None:
     cursor = draft.get(key, CursorState)
     if cursor is not None and (state := cursor.offsets) is not None:
-        claimed_ms, locked_ms = _moved_ms(state.claimed_until_ms, work), _moved_ms(state.locked_until_ms, work)
+        claimed_ms = _moved_ms(state.claimed_until_ms, work)
+        locked_ms = _moved_ms(state.locked_until_ms, work)
         draft.put(key, replace(cursor, offsets=replace(state, claimed_until_ms=claimed_ms, locked_until_ms=locked_ms)))
 
 
@@ -198,6 +226,7 @@ def _move_will(draft: Draft, key: bytes, work: _Rescheduling) -> None:
 
 
 def _move_timer(draft: Draft, key: bytes, work: _Rescheduling) -> None:
+    """Make a continuation due now. Otherwise its work would stall until the time has caught up."""
     due_ms, timer, rest = keys.timer_parts(key)
     if timer in _CONTINUATIONS and due_ms > draft.stamped_ms:
         draft.delete(key)
@@ -211,3 +240,4 @@ _PHASES: tuple[tuple[bytes, type[Struct], Callable[[Draft, bytes, _Rescheduling]
     (layout.WILLS, layout.PendingWill, _move_will),
     (keys.TIMERS, Mark, _move_timer),
 )
+"""What a step back scans, in order: a key prefix, the type of its values, and the function that moves one key."""

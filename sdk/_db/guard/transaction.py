@@ -26,12 +26,17 @@ class Transaction:
         self._attempt = attempt
         self.state = State()
         self.checkpoints = link.hooks.checkpoints or Checkpoints(link.dialect, link.execute)
+        """An ORM's adapter brings its own, which keep the ORM's state in step."""
         self.history = History(self.checkpoints, is_of_call=False)
+        """Covers the whole block, or only the current call of a handler or a task. `begin_call` replaces it."""
         self.effects: CommitEffects | None = None
+        """Set on PostgreSQL if commits are imitated, because its COMMIT does more than a savepoint does."""
         if link.dialect == "postgresql" and not policy.only_watches:
             self.effects = CommitEffects(link.execute, LocalSettings(link.execute_ahead, has_queried=has_queried))
         self.first_reads = FirstReads() if link.dialect == "mysql" and policy.is_shared else None
+        """Set for a group commit on MySQL, in which the calls share one snapshot."""
         self._has_flushed_last = False
+        """Whether the ORM is prepared for the real COMMIT. Its listeners must not run for that commit again."""
 
     # The application's commits
 
@@ -78,6 +83,7 @@ class Transaction:
     def _committed(self) -> None:
         self.state.require_no_rollback_due()
         if not self._policy.intercepts:
+            # With `guard=False` the application asks for a real commit, which would mark every shared message as done.
             self.require_single("A commit")
         self.history.committed()
 
@@ -97,26 +103,35 @@ class Transaction:
                     yield from self._restart(loses_work=loses_work)
         except BaseException as error:
             self.state.doom()
+            # A cancellation or an interrupt must not be held back.
             if not isinstance(error, Exception):
                 raise
 
     def _restart(self, *, loses_work: bool) -> Flow[None]:
+        """Serve a rollback that has no checkpoint to return to, with a real rollback and a new transaction."""
         self._attempt.lacked_checkpoint = True
         if loses_work:
             self.note_real_rollback()
         yield from self.checkpoints.restart()
+        # The rollback has removed the block's mark, a savepoint that must still exist before COMMIT. If the rollback
+        # has only ended a read, the block may still commit, and so gets a new mark.
         if not loses_work and (mark := self._link.adapter.mark()) is not None:
             yield self._link.execute(mark)
 
     def replace_rollback(self, *, has_other_messages: bool) -> str:
-        """Record a ROLLBACK statement, and return the one statement to send in its place."""
+        """Record a ROLLBACK statement, and return the one statement to send in its place.
+
+        Args:
+            has_other_messages: Whether a bound session or Django keeps messages, which the guard cannot withdraw.
+        """
         loses_work = self._begin_rollback()
         if self.checkpoints.name:
             return f"ROLLBACK TO SAVEPOINT {self.checkpoints.name}"
         self._attempt.lacked_checkpoint = True
-        # The other databases also lose the block's mark.
+        # The other databases also lose the block's mark. Unlike `_restart`, one statement cannot set it again.
         if loses_work or self._link.dialect != "postgresql":
             self.note_real_rollback()
+        # SQLite has no AND CHAIN, so its transaction ends here, and a later statement might commit by itself.
         can_chain = self._link.dialect != "sqlite"
         if has_other_messages or not can_chain:
             self.state.doom()
@@ -126,7 +141,10 @@ class Transaction:
         """Record the application's rollback. Return whether it loses work if it is real."""
         self.state.refusal_until_rollback = None
         if self.effects is not None:
+            # The rollback itself ends the local settings since the last commit.
             self.effects.settings.forget()
+        # Programs also roll back to end a read. So a statement that may have written, such as a query that calls a
+        # function, counts as work only if an error has forced the rollback.
         loses_work = self.history.would_lose_work(counts_possible_writes=self.history.has_error)
         self.history.rolls_back()
         return loses_work
@@ -137,6 +155,7 @@ class Transaction:
 
     def close(self) -> Flow[None]:
         """Imitate close(): undo what followed the last commit. If that loses any work, nothing may commit."""
+        # Ask first, because the rollback clears what the history knows.
         drops_work = self.history.has_certain_work
         yield from self.rollback()
         if drops_work:
@@ -166,10 +185,13 @@ class Transaction:
         """Raise if the owner must not commit."""
         if self.state.is_doomed or (has_messages and self.state.is_rolled_back):
             raise self._error()
-        if has_messages and self.state.has_ended and self._policy.only_watches and not self.history.is_of_call:
+        # With `guard=False`, a block's own commit is real. Its changes may have committed without its messages.
+        is_watched_block = self._policy.only_watches and not self.history.is_of_call
+        if has_messages and self.state.has_ended and is_watched_block:
             raise ended_unseen()
 
     def _error(self) -> Exception:
+        """Return the error that says why the transaction must not go on."""
         if self.state.refusal is not None:
             return self.state.refusal()
         # A transaction that has ended may have committed, unless an error or a rollback explains the end. On PostgreSQL
@@ -189,6 +211,7 @@ class Transaction:
             if self._policy.intercepts and self._policy.expects_rollbacks:
                 yield from self.checkpoints.set()
             elif self.checkpoints.is_set:
+                # This call's rollback must not return to a checkpoint of the previous call, and undo that call's work.
                 yield from self.checkpoints.release()
         self.history = History(self.checkpoints, is_of_call=True)
         if self.first_reads is not None:
@@ -210,6 +233,8 @@ class Transaction:
         """
         if not self.state.is_doomed and (self.checkpoints.is_set or self.history.has_committed):
             if self.effects is not None:
+                # `unknown` refuses the statements that follow a commit. The flush is a part of the real commit, which
+                # does those cleanups itself.
                 self.effects.unknown.clear()
             yield from self.flush(is_last=True)
 
@@ -224,8 +249,14 @@ class Transaction:
 
     def needs_own_snapshots(self) -> Flow[bool]:
         """Once the guard has stopped, return whether a call may have read old data from an earlier call's snapshot."""
-        return self.first_reads is not None and (yield from self.first_reads.need_own_snapshots(self._link.execute))
+        if self.first_reads is None:
+            return False
+        return (yield from self.first_reads.need_own_snapshots(self._link.execute))
 
     def uses_temporary_tables(self) -> Flow[bool]:
         """Once the guard has stopped, return whether a commit between the calls would have cleaned a table up."""
-        return self.effects is not None and bool((yield from self.effects.cleanups()) or self.effects.unknown)
+        if self.effects is None:
+            return False
+        # This also adds to `unknown` the tables whose ON COMMIT clause cannot be told.
+        cleanups = yield from self.effects.cleanups()
+        return bool(cleanups or self.effects.unknown)

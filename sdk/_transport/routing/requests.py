@@ -17,6 +17,7 @@ from tallymq.proto import messaging_pb2
 
 ASK_TIMEOUT_S = 2.0
 REPEAT_FACTOR = 4
+"""The factor on the timeout after a failure. A repeated request starts again at the end of a busy node's queue."""
 HEAD_START_S = 0.25
 """How long a node has to answer a route request before the next one is asked too."""
 LATE_HEAD_START_S = 2.0
@@ -30,8 +31,18 @@ class _CannotForward(Unavailable):
     """The node that was asked to forward is of a release that cannot."""
 
 
+def _with_first(first: str, addresses: list[str]) -> list[str]:
+    """Return the addresses without repeats, with `first` moved or added to the front."""
+    return list(dict.fromkeys([first, *addresses]))
+
+
 class RouteRequests:
-    """`known` returns the servers that may be asked. `warns` is for the `OutageLog`."""
+    """Asks the known servers for routes, those most likely to answer first.
+
+    Args:
+        known: Returns a new list of the addresses that may be asked.
+        warns: Whether to log a warning if no server answers after the client's start.
+    """
 
     def __init__(
         self, channels: Channels, path: Path, watch: RouteWatch, known: Callable[[], list[str]], *, warns: bool
@@ -44,13 +55,16 @@ class RouteRequests:
         self._problems: dict[str, str] = {}
         """The error from each address since the last successful refresh."""
         self._count = 0
+        """How many requests were sent. It numbers them."""
         self._asked: dict[str, int] = {}
-        """The number of the last request to each address."""
+        """The number of the last request to each address, to ask the least recently asked server first."""
 
     @property
     def connect_error(self) -> str:
         """A suffix for error messages that lists the unreachable nodes and why. Empty if there are none."""
-        in_use = {address.removesuffix(FORWARDING) for address in self._path.addresses.values() or self._path.seeds}
+        # Until a reply has named the nodes, the seeds stand for them.
+        addresses = self._path.addresses.values() or self._path.seeds
+        in_use = {address.removesuffix(FORWARDING) for address in addresses}
         problems = {address: reason for address, reason in self._channels.connect_errors().items() if address in in_use}
         problems |= self._problems
         return f" Last: {' '.join(problems.values())}" if problems else ""
@@ -65,16 +79,18 @@ class RouteRequests:
         self.outages.has_named_other_cluster = False
 
     def candidates(self, leaders: LeaderTable, slow: Collection[str]) -> list[str]:
-        """Return the servers in the order in which to ask them."""
+        """Return the servers in the order in which to ask them. `slow` has the addresses at which requests stall."""
         known = self._known()
+        # The sorts below are stable, so the shuffle spreads the clients over servers of equal rank.
         random.shuffle(known)
         if self._path.forwarder and not leaders.leaderless:
-            known = list(dict.fromkeys([self._path.forwarder, *known]))
+            known = _with_first(self._path.forwarder, known)
         elif leaders.leaderless or not leaders.addresses or slow:
             # The last node to answer may be the one that lacks the leader. Ask the least recently asked first.
             known.sort(key=lambda address: (address in slow, self._asked.get(address, 0)))
         elif self._path.last_good:
-            known = list(dict.fromkeys([self._path.last_good, *known]))
+            known = _with_first(self._path.last_good, known)
+        # A server whose connection is failing goes last, whatever its rank.
         return sorted(known, key=self._channels.is_failing)
 
     async def first_answer(self, candidates: list[str], names: list[str]) -> Answer | None:
@@ -88,21 +104,23 @@ class RouteRequests:
 
         async def ask(address: str) -> Answer:
             if self._path.forwarder != forwarder:
+                # End the race without further requests. No caller sees this error.
                 raise Unavailable("This is a candidate of the other mode.")
             try:
                 return address, await self._ask(address, names)
             except TallyError as error:
                 if not error.retryable:
+                    # Every server would say the same, so the error wins the race like a reply.
                     return address, error
                 is_rejection = isinstance(error, Refused)
                 self._problems[address] = f"{address}: {error.message} {error.hint}" if is_rejection else error.message
                 errors.append(error)
                 raise
 
+        # The spread grows with the number of clients. With many, a silent node is more likely busy than gone.
+        head_start_s = HEAD_START_S + self._watch.spread_s / 4
         try:
-            return await race(
-                candidates, ask, HEAD_START_S + self._watch.spread_s / 4, late_head_start_s=LATE_HEAD_START_S
-            )
+            return await race(candidates, ask, head_start_s, late_head_start_s=LATE_HEAD_START_S)
         except TallyError:
             if self._path.forwarder != forwarder:
                 return None
@@ -123,14 +141,14 @@ class RouteRequests:
         self._note_asked(address)
         channel = self._channels.of(address)
         request = messaging_pb2.RouteRequest(topics=names)
-        # A repeated request starts again at the end of a busy node's queue, so it gets more time.
-        timeout_s = ASK_TIMEOUT_S * (REPEAT_FACTOR if address in self._problems else 1) + self._watch.spread_s
+        factor = REPEAT_FACTOR if address in self._problems else 1
+        timeout_s = ASK_TIMEOUT_S * factor + self._watch.spread_s
         began = asyncio.get_running_loop().time()
         reply = await channel.unary(MESSAGING + "Route", request, messaging_pb2.RouteReply, timeout_s)
         self._watch.note_answer(asyncio.get_running_loop().time() - began)
         self._channels.pin_cluster(reply.cluster)
         if address.endswith(FORWARDING) and not reply.forwards:
-            # A load balancer may pick an upgraded node next time.
+            # Reconnect, because a load balancer may pick an upgraded node next time.
             channel.close()
             raise _CannotForward(f"{address.removesuffix(FORWARDING)} runs a version that cannot forward.")
         return reply
@@ -138,6 +156,7 @@ class RouteRequests:
     def _note_asked(self, address: str) -> None:
         known = self._known()
         self._count += 1
+        # Forget the servers that have left, which bounds the table.
         self._asked = {each: number for each, number in self._asked.items() if each in known}
         self._asked[address] = self._count
 

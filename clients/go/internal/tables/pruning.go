@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/zeebo/xxh3"
@@ -11,6 +12,8 @@ import (
 
 // A queue's horizon is a time. The group had finished every message that became visible before it, and their inbox
 // rows may be gone. A pruner commits the horizon, waits for PruneGrace, and only then deletes rows.
+//
+// The horizon is not an offset, because offsets start over in a recreated topic and are reused after a restore.
 
 const (
 	// HorizonCached is how long a consumer relies on the horizons that it has read.
@@ -20,7 +23,9 @@ const (
 	// PruneLease is how long a pruner keeps others away without renewing its lease.
 	PruneLease = time.Minute
 	// walkedMax is the most rows that one query examines.
-	walkedMax = "4999"
+	walkedMax = 5_000
+	// afterAllIDs sorts after every message id, since those are hexadecimal.
+	afterAllIDs = "z"
 )
 
 // NoticeID returns the id of the inbox row that tells a MySQL consumer that its inbox has been pruned. MySQL refuses
@@ -32,13 +37,17 @@ func (i Inbox) NoticeID() string {
 // Horizons returns the horizon of each queue that was pruned, in Unix milliseconds. It leaves the transaction usable
 // if tallymq_pruned is missing, and returns ErrUnreadable if that table may have rows that the role cannot see.
 //
-// With avoidsSnapshot, MySQL reads with a shared lock, for which the right to SELECT is enough.
+// At MySQL's REPEATABLE READ, the first plain read takes the transaction's snapshot, and a handler that then locks a row
+// and reads would see old data. With avoidsSnapshot, MySQL reads with a shared lock instead, for which the right to
+// SELECT is enough.
 func (c Conn) Horizons(ctx context.Context, inbox Inbox, avoidsSnapshot bool) (map[int64]int64, error) {
 	locking := ""
 	if avoidsSnapshot && c.Dialect == MySQL {
 		locking = " LOCK IN SHARE MODE"
 	}
 	if c.Dialect == PostgreSQL {
+		// A failed query would abort the transaction, so ask the catalog first. It returns no row if the table is
+		// missing or has no pages. Either way nothing was pruned, whatever the role may read.
 		access, err := c.query(ctx, "SELECT CAST(has_table_privilege(oid, 'SELECT') AS integer) FROM pg_class "+
 			"WHERE oid = to_regclass('tallymq_pruned') AND NOT (relkind = 'r' AND pg_relation_size(oid) = 0)")
 		if err != nil || len(access) == 0 {
@@ -56,6 +65,7 @@ func (c Conn) Horizons(ctx context.Context, inbox Inbox, avoidsSnapshot bool) (m
 		return nil, nil
 	}
 	if c.Dialect == MySQL && IsForbidden(err) {
+		// The table may be missing or forbidden. The notice row, which belongs to no group, tells whether it matters.
 		const notice = "SELECT 1 FROM tallymq_inbox WHERE consumer_group = '' AND message_id = ?"
 		if isPruned, err := c.exists(ctx, notice+locking, inbox.NoticeID()); !isPruned {
 			return nil, err
@@ -75,6 +85,10 @@ func (c Conn) RequireUnfiltered(ctx context.Context, table string) error {
 	if c.Dialect != PostgreSQL {
 		return nil
 	}
+	// The inner query takes the SELECT policies that apply to this role, where role 0 is PUBLIC. A row is visible if any
+	// permissive policy and every restrictive one allows it. So the policies show some rows only if one is permissive,
+	// and certainly all rows if a permissive one and all restrictive ones are the constant true. Without a policy both
+	// results are NULL and no row is visible, hence IS NOT TRUE.
 	hides, err := c.exists(ctx, `SELECT 1 FROM (
 		SELECT bool_or(polpermissive) AS shows_some,
 			bool_or(polpermissive AND pg_get_expr(polqual, polrelid) = 'true')
@@ -92,6 +106,7 @@ func (c Conn) RequireUnfiltered(ctx context.Context, table string) error {
 
 // Advance moves a queue's horizon, unless it is later already. The offset is only for people.
 func (c Conn) Advance(ctx context.Context, inbox Inbox, queue, beforeMs, beforeOffset int64) error {
+	// An insert and then a conditional update work alike in every dialect, and never move a horizon back.
 	into := "tallymq_pruned (consumer_group, topic, queue, before_ms, before_offset) VALUES (?, ?, ?, 0, 0)"
 	if err := c.run(ctx, c.insertOrIgnore(into), inbox.Group, inbox.Topic, queue); err != nil {
 		return err
@@ -101,11 +116,15 @@ func (c Conn) Advance(ctx context.Context, inbox Inbox, queue, beforeMs, beforeO
 		return err
 	}
 	if c.Dialect == MySQL {
-		if _, err := c.insertInbox(ctx, Inbox{}, InboxRow{ID: inbox.NoticeID(), CreatedMs: beforeMs}); err != nil {
+		notice := InboxRow{ID: inbox.NoticeID(), CreatedMs: beforeMs}
+		if _, err := c.insertInbox(ctx, Inbox{}, notice); err != nil {
 			return err
 		}
 	}
-	stored, err := c.Horizons(ctx, inbox, false)
+	// Read the horizon back, because row-level security can make an UPDATE skip the row without an error. Deleting
+	// rows would then let their messages be applied again.
+	const avoidsSnapshot = false
+	stored, err := c.Horizons(ctx, inbox, avoidsSnapshot)
 	if err == nil && stored[queue] < beforeMs {
 		return fmt.Errorf("%w of tallymq_pruned: an update had no effect", ErrUnreadable)
 	}
@@ -123,17 +142,21 @@ func (c Conn) TakeLease(ctx context.Context, inbox Inbox, owner string, interval
 	if err := c.run(ctx, c.insertOrIgnore(into), inbox.Group, inbox.Topic); err != nil {
 		return false, err
 	}
-	if err := c.run(ctx, "UPDATE tallymq_pruner SET owner = ?, until_ms = ? WHERE "+ofInbox+
-		" AND (owner = ? OR (until_ms <= ? AND finished_ms <= ?))", owner, nowMs+PruneLease.Milliseconds(),
-		inbox.Group, inbox.Topic, owner, nowMs, nowMs-interval.Milliseconds()); err != nil {
+	// The owner may always renew. Another pruner needs an expired lease, and a last run that is an interval old.
+	const take = "UPDATE tallymq_pruner SET owner = ?, until_ms = ? WHERE " + ofInbox +
+		" AND (owner = ? OR (until_ms <= ? AND finished_ms <= ?))"
+	untilMs := nowMs + PruneLease.Milliseconds()
+	finishedByMs := nowMs - interval.Milliseconds()
+	if err := c.run(ctx, take, owner, untilMs, inbox.Group, inbox.Topic, owner, nowMs, finishedByMs); err != nil {
 		return false, err
 	}
+	// Read the owner back, because MySQL's row count omits a row whose values stay the same.
 	return c.exists(ctx, "SELECT 1 FROM tallymq_pruner WHERE "+ofInbox+" AND owner = ?", inbox.Group, inbox.Topic, owner)
 }
 
 // EndLease gives the lease up, and records whether the whole topic was pruned.
 func (c Conn) EndLease(ctx context.Context, inbox Inbox, owner string, isFinished bool) error {
-	finished := "finished_ms"
+	finished := "finished_ms" // The column keeps its value.
 	if isFinished {
 		finished = c.clock()
 	}
@@ -143,19 +166,22 @@ func (c Conn) EndLease(ctx context.Context, inbox Inbox, owner string, isFinishe
 
 // OldRows examines the group's next rows after an id, in the order of the primary key. It returns those of the topic
 // that were created before a time, and the last id that it examined or "" at the end.
+//
+// No index has the times, because it would slow every handler's transaction. So the first query finds the id at which
+// the page ends, which bounds the work of the second however few rows match.
 func (c Conn) OldRows(ctx context.Context, inbox Inbox, after string, beforeMs int64) ([]InboxRow, string, error) {
 	const following = " FROM tallymq_inbox WHERE consumer_group = ? AND message_id > ?"
-	ends, err := c.column(ctx, "SELECT message_id"+following+" ORDER BY message_id LIMIT 1 OFFSET "+walkedMax,
-		inbox.Group, after)
+	ends, err := c.column(ctx, "SELECT message_id"+following+" ORDER BY message_id LIMIT 1 OFFSET "+
+		strconv.Itoa(walkedMax-1), inbox.Group, after)
 	if err != nil {
 		return nil, "", err
 	}
-	last := cmp.Or(ends...)
+	last := cmp.Or(ends...) // It is "" if less than a page is left.
 	found, err := c.query(ctx, "SELECT message_id, queue, queue_offset, created_ms"+following+" AND message_id <= ? "+
-		"AND topic = ? AND created_ms < ?", inbox.Group, after, cmp.Or(last, "z"), inbox.Topic, beforeMs)
+		"AND topic = ? AND created_ms < ?", inbox.Group, after, cmp.Or(last, afterAllIDs), inbox.Topic, beforeMs)
 	rows := make([]InboxRow, len(found))
 	for i, row := range found {
-		rows[i] = InboxRow{row[0], number(row[1]), number(row[2]), number(row[3])}
+		rows[i] = InboxRow{ID: row[0], Queue: number(row[1]), Offset: number(row[2]), CreatedMs: number(row[3])}
 	}
 	return rows, last, err
 }
