@@ -19,9 +19,9 @@ const (
 	// sessionsMax is how many nodes get a session. The nodes pass checks on to each other, so any one would do, and
 	// three outlast the loss of two.
 	sessionsMax = 3
-	// checkTimeout is shorter than the 30 s after which the cluster repeats a check.
+	// checkTimeout is shorter than the 30 s after which the broker repeats a check.
 	checkTimeout = 20 * time.Second
-	// confirmAfter delays the explicit commit after an answer, so that the cluster records the check as the decider.
+	// confirmAfter delays the explicit commit after an answer, so that the broker records the check as the decider.
 	confirmAfter = 2 * time.Second
 )
 
@@ -29,7 +29,7 @@ const (
 type Decision int
 
 const (
-	// Undecided leaves the half message in doubt. The cluster asks again later.
+	// Undecided leaves the half message in doubt. The broker asks again later.
 	Undecided Decision = iota
 	// Commit makes the half message visible.
 	Commit
@@ -42,7 +42,7 @@ type HalfMessage struct {
 	Message
 	// ID is the id that Half.ID returned.
 	ID ID
-	// PreparedAt is when the cluster stored it.
+	// PreparedAt is when the broker stored it.
 	PreparedAt time.Time
 	// Checks counts the checks of the message, including this one.
 	Checks int
@@ -54,7 +54,7 @@ func (c *Client) answerChecks() {
 		slots := make(chan struct{}, checksAtOnce)
 		serve := func(ctx context.Context, at target) error { return c.serveSession(ctx, at, slots) }
 		c.background(func() {
-			c.cluster.onEachNode(c.alive, c.cluster.limitTo(sessionsMax, serve), func(err *Error) {
+			c.broker.onEachNode(c.alive, c.broker.limitTo(sessionsMax, serve), func(err *Error) {
 				// A service that only consumes may lack the grant, and then needs no session.
 				if !err.retryable && (err.Name != "PERMISSION_DENIED" || c.producer.frames.Load() > 0) {
 					c.logRarely(slog.LevelError, "", "tallymq: checks cannot be received", "error", err)
@@ -69,7 +69,7 @@ func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{
 	defer answering.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	callCtx, conn, err := c.cluster.dial(ctx, at)
+	callCtx, conn, err := c.broker.dial(ctx, at)
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{
 	if err != nil {
 		return err
 	}
-	// Recv reports why a Send has failed, and the cluster repeats a check whose answer is lost.
+	// Recv reports why a Send has failed, and the broker repeats a check whose answer is lost.
 	_ = stream.Send(&pb.SessionRequest{Request: &pb.SessionRequest_Hello{Hello: &pb.SessionHello{
 		ProducerGroup: c.config.Service, Instance: c.producer.instance, WantsRecords: true, Client: "tallymq-go",
 		ChecksMax: checksMax,

@@ -48,8 +48,8 @@ type Config struct {
 
 	// Check answers checks of the half messages from Prepare. A store needs none.
 	Check func(context.Context, *HalfMessage) (Decision, error)
-	// CheckAfter is how long the cluster waits for a decision before the first check: 1 s to a day. The default is
-	// the cluster's setting.
+	// CheckAfter is how long the broker waits for a decision before the first check: 1 s to a day. The default is
+	// the broker's setting.
 	CheckAfter time.Duration
 
 	// InjectTrace adds the context's trace to the headers of each message that is sent, and ExtractTrace puts the
@@ -60,16 +60,16 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Client is a connection to a cluster. Share one among all goroutines of a service, and close it at the end.
+// Client is a connection to the broker. Share one among all goroutines of a service, and close it at the end.
 type Client struct {
 	config   Config
 	log      *slog.Logger
-	cluster  *cluster
+	broker   *broker
 	producer *producer
 	codec    codec
 
 	// These end in turn: stopping when Close begins, accepting when the consumers have stopped, and alive when the
-	// client no longer talks to the cluster.
+	// client no longer talks to the broker.
 	stopping, accepting, alive context.Context
 	stop, refuse, kill         context.CancelFunc
 
@@ -86,7 +86,7 @@ type Client struct {
 	logged        sync.Map // when each recurring problem was last logged
 }
 
-// NewClient returns a client. It connects in the background, so a program can start while the cluster is down; Ping
+// NewClient returns a client. It connects in the background, so a program can start while the broker is down; Ping
 // tests the connection.
 func NewClient(config Config) (*Client, error) {
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
@@ -98,9 +98,9 @@ func NewClient(config Config) (*Client, error) {
 	c.alive, c.kill = context.WithCancel(context.Background())
 	c.accepting, c.refuse = context.WithCancel(c.alive)
 	c.stopping, c.stop = context.WithCancel(c.accepting)
-	c.cluster = newCluster(c)
+	c.broker = newBroker(c)
 	c.producer = newProducer(c)
-	c.tasks.Go(c.cluster.monitor)
+	c.tasks.Go(c.broker.monitor)
 	return c, nil
 }
 
@@ -132,8 +132,8 @@ func (config Config) validate() error {
 
 // Ping returns nil once a node has answered, which also tests the client's certificate and token.
 func (c *Client) Ping(ctx context.Context) error {
-	return c.cluster.retry(ctx, func(ctx context.Context) error {
-		_, _, err := c.cluster.ask(ctx, 0, nil)
+	return c.broker.retry(ctx, func(ctx context.Context) error {
+		_, _, err := c.broker.ask(ctx, 0, nil)
 		return err
 	})
 }
@@ -155,7 +155,7 @@ func (c *Client) Close(ctx context.Context) (err error) {
 		c.mu.Lock()
 		c.kill()
 		c.mu.Unlock()
-		c.cluster.close()
+		c.broker.close()
 		err = cmp.Or(err, wait(ctx, &c.tasks))
 	})
 	return err
@@ -219,7 +219,7 @@ func (c *Client) warnCallerOnce(caller, message string, args ...any) {
 }
 
 // Publish stores a message, which becomes visible at once, and returns its id. The client resends it until the
-// Timeout, and the cluster stores it once. Messages that one goroutine publishes with the same key keep their order.
+// Timeout, and the broker stores it once. Messages that one goroutine publishes with the same key keep their order.
 // After ErrOutcomeUnknown, the key's next message waits until the broker can no longer store this message.
 //
 // Publish is no part of a database transaction, and logs a warning inside one. Use Out.Publish there, or see Immediate.
@@ -284,10 +284,10 @@ type Half struct {
 // ID returns the id of the message, which is also that of its transaction.
 func (h *Half) ID() ID { return h.id }
 
-// Commit makes the message visible, and waits until the cluster has stored that decision.
+// Commit makes the message visible, and waits until the broker has stored that decision.
 func (h *Half) Commit(ctx context.Context) error { return h.producer.decide(ctx, h, true) }
 
-// Rollback discards the message, and waits until the cluster has stored that decision.
+// Rollback discards the message, and waits until the broker has stored that decision.
 func (h *Half) Rollback(ctx context.Context) error { return h.producer.decide(ctx, h, false) }
 
 // Abandon leaves the decision to Config.Check. Until a half message is decided or abandoned, this client answers its

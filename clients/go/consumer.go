@@ -50,7 +50,7 @@ type work struct {
 
 // consumer receives one topic for one group, and runs its handler.
 //
-// It leases one message of a key at a time, so the cluster alone keeps the keys in order.
+// It leases one message of a key at a time, so the broker alone keeps the keys in order.
 type consumer struct {
 	client  *Client
 	topic   string
@@ -103,7 +103,7 @@ func (c *Client) Consume(ctx context.Context, topic string, options HandlerOptio
 // join finds a consumer's topic and stores its retry policy. It waits out an outage, until ctx ends.
 func (c *Client) join(ctx context.Context, topic string, options HandlerOptions) error {
 	for {
-		_, err := c.cluster.topic(ctx, topic)
+		_, err := c.broker.topic(ctx, topic)
 		if err == nil {
 			err = c.putRetryPolicy(ctx, topic, options.Group, options.Retry)
 		}
@@ -136,7 +136,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 
 	var failure error
 	hasWorked := false
-	c.cluster.onEachNode(stopping, k.subscribe, func(err *Error) {
+	c.broker.onEachNode(stopping, k.subscribe, func(err *Error) {
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		hasWorked = hasWorked || len(k.shards) > 0
@@ -298,7 +298,7 @@ func (k *consumer) attempt(w *work) error {
 		return errGiveBack
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
-	case isClusterOutage(err):
+	case isBrokerOutage(err):
 		return &outage{cause: err}
 	default:
 		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)
@@ -326,9 +326,9 @@ func (k *consumer) confirmLease(w *work) error {
 	return nil
 }
 
-// isClusterOutage reports whether a handler has failed because the cluster did not take one of its calls. A call that
+// isBrokerOutage reports whether a handler has failed because the broker did not take one of its calls. A call that
 // only ran out of the handler's own time does not count, since the message may be the cause of that.
-func isClusterOutage(err error) bool {
+func isBrokerOutage(err error) bool {
 	var refusal *Error
 	return errors.Is(err, ErrUnavailable) && errors.As(err, &refusal) && !isVerdict(err)
 }

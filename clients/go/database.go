@@ -26,7 +26,7 @@ const (
 	confirmedMax = 50_000
 	// deleteInterval is how long confirmed markers wait for deletion, unless they fill a statement sooner.
 	deleteInterval = 10 * time.Second
-	// sweepInterval is shorter than the hour for which the cluster remembers a decision, so that a leftover marker is
+	// sweepInterval is shorter than the hour for which the broker remembers a decision, so that a leftover marker is
 	// found while the broker still knows its transaction.
 	sweepInterval = 10 * time.Minute
 	// sweepDelay keeps the first sweep out of the way of the program's start.
@@ -58,7 +58,7 @@ type database struct {
 	// former are the servers that this process has seen replaced, oldest first. Producers go on using such a stamp
 	// until each has noticed the change, so it still counts as this database.
 	former []tables.Stamp
-	// deletable are the markers whose commits the cluster has confirmed.
+	// deletable are the markers whose commits the broker has confirmed.
 	deletable []string
 }
 
@@ -311,7 +311,7 @@ func (db *database) fence(ctx context.Context, named tables.Stamp, preparedMs in
 }
 
 // confirmed queues a marker for deletion. Without the marker, a check would roll back a committed transaction, so the
-// cluster must have confirmed the commit.
+// broker must have confirmed the commit.
 func (db *database) confirmed(id ID) {
 	db.mu.Lock()
 	defer db.mu.Unlock()
@@ -372,11 +372,11 @@ func (db *database) sweepFences(ctx context.Context) error {
 }
 
 // sweepMarkers resolves one page of the markers that dead processes have left: those that are a minute to a day old.
-// A marker that the cluster does not know stays, and does no harm.
+// A marker that the broker does not know stays, and does no harm.
 func (db *database) sweepMarkers(ctx context.Context, after *string) error {
 	var page []string
 	// Unlike a fence, a marker is dated by the broker's clock.
-	beforeMs := db.client.cluster.nowMs() - leftAfter.Milliseconds()
+	beforeMs := db.client.broker.nowMs() - leftAfter.Milliseconds()
 	sinceMs := beforeMs - sweptSpan.Milliseconds()
 	if err := db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
 		page, err = conn.Old(ctx, tables.Marker, *after, sinceMs, beforeMs)
@@ -401,7 +401,7 @@ func (db *database) sweepMarkers(ctx context.Context, after *string) error {
 // sweepMarker asks the broker about a leftover marker, and queues it for deletion if the commit is known there.
 func (db *database) sweepMarker(ctx context.Context, id ID) error {
 	var reply pb.GetTransactionReply
-	err := db.client.cluster.callAny(ctx, pb.Admin_GetTransaction_FullMethodName,
+	err := db.client.broker.callAny(ctx, pb.Admin_GetTransaction_FullMethodName,
 		&pb.GetTransactionRequest{TransactionId: id[:]}, &reply)
 	found := reply.GetTransaction()
 	switch {
@@ -413,7 +413,7 @@ func (db *database) sweepMarker(ctx context.Context, id ID) error {
 	case found.State == pb.TransactionState_TRANSACTION_STATE_COMMITTED:
 		db.confirmed(id)
 	case found.State == pb.TransactionState_TRANSACTION_STATE_ROLLED_BACK:
-		db.client.log.Error("tallymq: the database and the cluster disagree about a transaction",
+		db.client.log.Error("tallymq: the database and the broker disagree about a transaction",
 			"id", id, "committed_in_database", true)
 	}
 	// A transaction that is still in doubt gets a check, which finds the marker.

@@ -90,7 +90,7 @@ func (m *Delivery) causeID() string { return cmp.Or(m.outboxID, m.inboxID) }
 type HandlerOptions struct {
 	// Group is the consumer group, whose consumers share the messages. The default is Config.Service.
 	Group string
-	// Name says which handler this is. The cluster reports a group in which different handlers consume one topic,
+	// Name says which handler this is. The broker reports a group in which different handlers consume one topic,
 	// since each gets only some of the messages. Two names match if they are equal, or if one ends with a dot and the
 	// other. So "credit" shares a group with Python's "bank.handlers.credit". The default is the import path and
 	// name of the Go function, or of the function that contains it if it is anonymous.

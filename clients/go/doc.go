@@ -1,7 +1,7 @@
 // Package tallymq is the Go client of TallyMQ. It sends messages if and only if a database transaction commits, and
 // applies each message to the receiver's database once.
 //
-// A [Client] talks to the cluster. A [Store] joins it to the application's database: package tallypgx makes one from a
+// A [Client] talks to the broker. A [Store] joins it to the application's database: package tallypgx makes one from a
 // pgx pool, and package tallysql from a *sql.DB.
 //
 //   - [Store.Transact] commits a database transaction together with its messages.

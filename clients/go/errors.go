@@ -18,9 +18,9 @@ var (
 	// ErrOutcomeUnknown means that the call may have taken effect. After Transact, the messages are sent if and only
 	// if the database transaction has committed, so look into the database before you repeat the work.
 	ErrOutcomeUnknown = errors.New("tallymq: the outcome is unknown")
-	// ErrUnavailable means that the cluster did not take the request in time. The call can be repeated. If the
+	// ErrUnavailable means that the broker did not take the request in time. The call can be repeated. If the
 	// caller's context has ended the wait, the error matches the context's error too.
-	ErrUnavailable = errors.New("tallymq: the cluster is unavailable")
+	ErrUnavailable = errors.New("tallymq: the broker is unavailable")
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("tallymq: the client is closed")
 	// ErrInvalidMessage means that a message exceeds a limit or has an illegal field.
@@ -40,7 +40,7 @@ var (
 	ErrAlreadyRolledBack error = &Error{Name: "ALREADY_ROLLED_BACK", Message: "The transaction was rolled back before."}
 )
 
-// Error is a refusal by the cluster. errors.Is compares two of them by Name.
+// Error is a refusal by the broker. errors.Is compares two of them by Name.
 type Error struct {
 	// Name is the stable name from docs/errors.md, such as "PERMISSION_DENIED".
 	Name string

@@ -66,14 +66,14 @@ func groupBy[K comparable](items []*item, keyOf func(*item) K) [][]*item {
 	return groups
 }
 
-// newIdentity returns the identity of the next frame, which the cluster remembers until ctx has ended.
+// newIdentity returns the identity of the next frame, which the broker remembers until ctx has ended.
 func (p *producer) newIdentity(ctx context.Context) *pb.FrameIdentity {
 	deadline, _ := ctx.Deadline()
 	// The counter carries over into the instance, so an identity is never used again.
 	number := p.frames.Add(1) - 1
 	return &pb.FrameIdentity{
 		Instance: p.instance + number>>32, Sequence: uint32(number),
-		DeadlineMs: p.cluster.nowMs() + (time.Until(deadline) + clockMargin).Milliseconds(),
+		DeadlineMs: p.broker.nowMs() + (time.Until(deadline) + clockMargin).Milliseconds(),
 	}
 }
 

@@ -3,7 +3,7 @@ package tallymq
 import "testing"
 
 // A batch states one queue count. If its records were routed with different counts, as just after queues were added,
-// the cluster would refuse the frame, for all its callers, with WRONG_QUEUE.
+// the broker would refuse the frame, for all its callers, with WRONG_QUEUE.
 func TestBatchHasOneQueueCount(t *testing.T) {
 	routed := func(topic string, queueCount uint32) *item {
 		return &item{outgoing: outgoing{topic: topic}, queue: 1, queueCount: queueCount}

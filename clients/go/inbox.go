@@ -26,7 +26,7 @@ var (
 	errPartlyApplied = errors.New("the handler failed after it had committed a part of its work, together with the inbox " +
 		"row; complete the work by hand, since the inbox skips a redrive")
 	errSnapshotTaken = errors.New("reading the horizons has taken the transaction's snapshot")
-	// The cluster recognizes the first two words.
+	// The broker recognizes the first two words.
 	errPruned = errors.New("inbox pruned: it may have been applied before. Only a redrive by its id or this reason applies it")
 )
 
@@ -88,7 +88,7 @@ func (in *inbox[Tx]) fenceIfFailed(ctx context.Context, m *Delivery, failure err
 // lockKey records a message's fencing token, and reports whether a later delivery of its key has been handled.
 func (in *inbox[Tx]) lockKey(ctx context.Context, conn tables.Conn, m *Delivery) (isStale bool, err error) {
 	name := tables.KeyLockName(keyHash(m.Key))
-	return conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), in.store.client.cluster.nowMs())
+	return conn.LockKey(ctx, in.place, name, int64(m.Queue), int64(m.FencingToken), in.store.client.broker.nowMs())
 }
 
 // checkWatermark does the part of lockKey that must follow the handler on MySQL.
@@ -207,7 +207,7 @@ func (in *inbox[Tx]) fail(ctx context.Context, t *transaction[Tx], m *Delivery, 
 // a new id, so the id that stays the same gets a row too.
 func (in *inbox[Tx]) rowsOf(m *Delivery) []tables.InboxRow {
 	row := tables.InboxRow{
-		ID: m.inboxID, Queue: int64(m.Queue), Offset: int64(m.Offset), CreatedMs: in.store.client.cluster.nowMs(),
+		ID: m.inboxID, Queue: int64(m.Queue), Offset: int64(m.Offset), CreatedMs: in.store.client.broker.nowMs(),
 	}
 	if m.outboxID == "" {
 		return []tables.InboxRow{row}
@@ -221,7 +221,7 @@ func (in *inbox[Tx]) rowsOf(m *Delivery) []tables.InboxRow {
 
 // admit locks the key of a message that has no inbox row, and refuses the message if its row may have been pruned.
 func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, began time.Time, mayRestart bool) error {
-	nowMs := in.store.client.cluster.nowMs()
+	nowMs := in.store.client.broker.nowMs()
 	if m.FencingToken != 0 {
 		isStale, err := in.lockKey(ctx, conn, m)
 		if err != nil {
@@ -307,7 +307,7 @@ func (in *inbox[Tx]) cleanKeyLocks(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		beforeMs := in.store.client.cluster.nowMs() - keyLockKept.Milliseconds()
+		beforeMs := in.store.client.broker.nowMs() - keyLockKept.Milliseconds()
 		if err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
 			after, err = conn.CleanKeyLocks(ctx, in.place, after, beforeMs)
 			return err

@@ -11,7 +11,7 @@ import (
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
-// prepareAll stores the messages of one database transaction as one transaction of the cluster. It returns the half
+// prepareAll stores the messages of one database transaction as one transaction of the broker. It returns the half
 // message that stands for all of them, and the id of each.
 func (p *producer) prepareAll(ctx context.Context, messages []outgoing) (*Half, []ID, error) {
 	if len(messages) == 1 {
@@ -80,7 +80,7 @@ func (p *producer) retryJoint(ctx context.Context, messages []outgoing, deadline
 }
 
 // prepareJoint stores the participant frames, each of which names the coordinator frame, and then the coordinator,
-// which lists them. Only the coordinator is decided and checked. The cluster rolls back what an error leaves behind.
+// which lists them. Only the coordinator is decided and checked. The broker rolls back what an error leaves behind.
 func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half, []ID, error) {
 	items := make([]*item, len(messages))
 	for i, message := range messages {
@@ -137,7 +137,7 @@ func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half
 	case !reply.Joint:
 		return nil, nil, p.undoJoint(last, errNoJoint)
 	case last[0].handle.shard != home && len(listed.Halves) > 0:
-		p.cluster.topics.Delete(last[0].topic)
+		p.broker.topics.Delete(last[0].topic)
 		moved := &Error{Name: "QUEUE_COUNT_CHANGED", Message: "A topic was recreated on another shard."}
 		return nil, nil, p.undoJoint(last[:1], &staleError{moved})
 	}

@@ -122,7 +122,7 @@ func (c *Client) problemOf(m *Message, headers map[string]string) string {
 		return "there are at most 128 headers, with 32 KiB in total"
 	case m.Priority < 0 || m.Priority > priorityMax:
 		return "a priority is 0 to 9"
-	case !m.DeliverAt.IsZero() && m.DeliverAt.After(time.UnixMilli(c.cluster.nowMs()).Add(delayMax)):
+	case !m.DeliverAt.IsZero() && m.DeliverAt.After(time.UnixMilli(c.broker.nowMs()).Add(delayMax)):
 		return "a delivery time is at most 366 days ahead"
 	}
 	return ""

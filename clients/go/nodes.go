@@ -43,7 +43,7 @@ const (
 	hidden
 )
 
-// node is a member of the cluster. cluster.mu guards all but its name and address.
+// node is a member of the cluster. broker.mu guards all but its name and address.
 type node struct {
 	name, address string
 	reach         reach
@@ -69,66 +69,66 @@ func isAtOwnAddress(route *pb.RouteReply, entry string) bool {
 }
 
 // probeNodes finds out in the background how to reach the nodes that are in doubt. The caller holds c.mu.
-func (c *cluster) probeNodes() {
-	for _, n := range c.nodes {
-		if n.address == c.entry || !c.route.Forwards {
+func (b *broker) probeNodes() {
+	for _, n := range b.nodes {
+		if n.address == b.entry || !b.route.Forwards {
 			n.setReach(direct)
-		} else if !n.isProbing && time.Since(n.probed) >= probePause && c.isInDoubt(n) {
+		} else if !n.isProbing && time.Since(n.probed) >= probePause && b.isInDoubt(n) {
 			n.isProbing = true
-			c.client.background(func() { c.findReach(n) })
+			b.client.background(func() { b.findReach(n) })
 		}
 	}
 }
 
 // isInDoubt reports whether a node needs a probe. The caller holds c.mu.
-func (c *cluster) isInDoubt(n *node) bool {
+func (b *broker) isInDoubt(n *node) bool {
 	state := connectivity.Idle
-	if conn := c.conns[n.address]; conn != nil {
+	if conn := b.conns[n.address]; conn != nil {
 		state = conn.GetState()
 	}
 	switch {
 	case n.reach != direct:
 		return true
-	case c.route.HeartbeatMs == 0 || c.isOverdue():
+	case b.route.HeartbeatMs == 0 || b.isOverdue():
 		return state != connectivity.Ready
 	}
 	// Only a leader is a reason to forward, and the entry tells which nodes are dead.
 	isFailing := state != connectivity.Ready && state != connectivity.Idle
-	return isFailing && !n.isDisconnected && c.view.Load().leads(target{address: n.address})
+	return isFailing && !n.isDisconnected && b.view.Load().leads(target{address: n.address})
 }
 
 // findReach probes a node. One that has answered before first gets time to accept a connection, since it may have
 // restarted, with all clients connecting at once.
-func (c *cluster) findReach(n *node) {
-	c.mu.Lock()
+func (b *broker) findReach(n *node) {
+	b.mu.Lock()
 	before := *n
-	c.mu.Unlock()
+	b.mu.Unlock()
 	if before.wasDirect {
-		c.awaitConnection(n.address, connectTime+c.spread()/2)
+		b.awaitConnection(n.address, connectTime+b.spread()/2)
 	}
-	c.mu.Lock()
-	entry := c.entry
-	isInDoubt := c.isInDoubt(n)
-	c.mu.Unlock()
+	b.mu.Lock()
+	entry := b.entry
+	isInDoubt := b.isInDoubt(n)
+	b.mu.Unlock()
 	found := direct
 	if isInDoubt {
-		found = c.probe(&before, entry)
+		found = b.probe(&before, entry)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	n.setReach(found)
 	n.isProbing = false
 	n.probed = time.Now()
-	c.publishView()
+	b.publishView()
 }
 
 // awaitConnection reports whether the connection to an address is ready within a time.
-func (c *cluster) awaitConnection(address string, limit time.Duration) bool {
-	conn, err := c.conn(address)
+func (b *broker) awaitConnection(address string, limit time.Duration) bool {
+	conn, err := b.conn(address)
 	if err != nil {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(c.client.alive, limit)
+	ctx, cancel := context.WithTimeout(b.client.alive, limit)
 	defer cancel()
 	// gRPC resets its subchannels without a lock, which is safe only once an attempt has created them.
 	if conn.GetState() == connectivity.TransientFailure {
@@ -145,24 +145,24 @@ func (c *cluster) awaitConnection(address string, limit time.Duration) bool {
 
 // probe asks for a node's report, both at its address and by way of the entry. The start times in the two reports
 // tell the node from its namesake in another cluster, which differs in nothing else if both keep the default names.
-func (c *cluster) probe(n *node, entry string) reach {
-	// While its address leads nowhere, a node that is hidden or dead costs the cluster no call.
-	if (n.reach == hidden || n.isDisconnected) && !c.awaitConnection(n.address, connectTime) {
+func (b *broker) probe(n *node, entry string) reach {
+	// While its address leads nowhere, a node that is hidden or dead costs the broker no call.
+	if (n.reach == hidden || n.isDisconnected) && !b.awaitConnection(n.address, connectTime) {
 		if n.isDisconnected {
 			return down
 		}
 		return hidden
 	}
-	ctx, cancel := context.WithTimeout(c.client.alive, probeTimeout)
+	ctx, cancel := context.WithTimeout(b.client.alive, probeTimeout)
 	defer cancel()
 	const method = pb.Admin_GetNode_FullMethodName
 	var found, expected pb.GetNodeReply
 	forwarded := make(chan error, 1)
 	go func() {
 		ctx := metadata.AppendToOutgoingContext(ctx, "tallymq-forward", "node:"+n.name)
-		forwarded <- c.invoke(ctx, target{address: entry}, method, &pb.GetNodeRequest{}, &expected)
+		forwarded <- b.invoke(ctx, target{address: entry}, method, &pb.GetNodeRequest{}, &expected)
 	}()
-	directErr := c.invoke(ctx, target{address: n.address}, method, &pb.GetNodeRequest{}, &found)
+	directErr := b.invoke(ctx, target{address: n.address}, method, &pb.GetNodeRequest{}, &found)
 	forwardedErr := <-forwarded
 	// A caller without the right to read reports is refused, which still shows that a node has answered.
 	isDenied := func(err error) bool { return err != nil && statusError(err).Name == "PERMISSION_DENIED" }
@@ -172,7 +172,7 @@ func (c *cluster) probe(n *node, entry string) reach {
 	switch {
 	case isDenied(directErr):
 		return direct
-	case status.Code(directErr) == codes.DeadlineExceeded && n.reach != hidden && c.awaitConnection(n.address, 0):
+	case status.Code(directErr) == codes.DeadlineExceeded && n.reach != hidden && b.awaitConnection(n.address, 0):
 		// gRPC accepts a connection however busy the node is. Forwarding to it would only add load.
 		if n.wasDirect {
 			return direct
@@ -191,17 +191,17 @@ func (c *cluster) probe(n *node, entry string) reach {
 }
 
 // conn returns the connection to an address. gRPC connects on the first call, and reconnects by itself.
-func (c *cluster) conn(address string) (*grpc.ClientConn, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.client.alive.Err() != nil {
+func (b *broker) conn(address string) (*grpc.ClientConn, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.client.alive.Err() != nil {
 		return nil, ErrClosed
 	}
-	if conn := c.conns[address]; conn != nil {
+	if conn := b.conns[address]; conn != nil {
 		return conn, nil
 	}
 	security := insecure.NewCredentials()
-	if config := c.client.config; config.TLS != nil {
+	if config := b.client.config; config.TLS != nil {
 		security = credentials.NewTLS(config.TLS)
 	} else if config.Token != nil && !isLoopback(address) {
 		return nil, fmt.Errorf("a token is sent only over TLS or loopback, not to %s", address)
@@ -221,24 +221,24 @@ func (c *cluster) conn(address string) (*grpc.ClientConn, error) {
 		grpc.WithStaticStreamWindowSize(replyBytesMax), grpc.WithStaticConnWindowSize(2*replyBytesMax),
 	)
 	if err == nil {
-		c.conns[address] = conn
+		b.conns[address] = conn
 	}
 	return conn, err
 }
 
 // dial returns the connection to a target, and a context with the metadata of a call to it.
-func (c *cluster) dial(ctx context.Context, at target) (context.Context, *grpc.ClientConn, error) {
-	conn, err := c.conn(at.address)
+func (b *broker) dial(ctx context.Context, at target) (context.Context, *grpc.ClientConn, error) {
+	conn, err := b.conn(at.address)
 	if err != nil {
 		return nil, nil, notSent("%v", err)
 	}
-	if name := *c.name.Load(); name != "" {
+	if name := *b.clusterName.Load(); name != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "tallymq-cluster", name)
 	}
 	if at.forwards {
 		ctx = metadata.AppendToOutgoingContext(ctx, "tallymq-forward", "leader")
 	}
-	if source := c.client.config.Token; source != nil {
+	if source := b.client.config.Token; source != nil {
 		token, err := source(ctx)
 		if err != nil {
 			return nil, nil, notSent("Config.Token failed: %v", err)
@@ -249,25 +249,25 @@ func (c *cluster) dial(ctx context.Context, at target) (context.Context, *grpc.C
 }
 
 // invoke makes one attempt of a unary call.
-func (c *cluster) invoke(ctx context.Context, at target, method string, request, reply any) error {
+func (b *broker) invoke(ctx context.Context, at target, method string, request, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	return c.call(ctx, at, method, request, reply)
+	return b.call(ctx, at, method, request, reply)
 }
 
 // call is invoke without a time limit of its own.
-func (c *cluster) call(ctx context.Context, at target, method string, request, reply any) error {
-	ctx, conn, err := c.dial(ctx, at)
+func (b *broker) call(ctx context.Context, at target, method string, request, reply any) error {
+	ctx, conn, err := b.dial(ctx, at)
 	if err != nil {
 		return err
 	}
 	return conn.Invoke(ctx, method, request, reply)
 }
 
-func (c *cluster) close() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, conn := range c.conns {
+func (b *broker) close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, conn := range b.conns {
 		_ = conn.Close()
 	}
 }

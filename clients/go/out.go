@@ -17,7 +17,7 @@ import (
 
 var (
 	errOutClosed = errors.New("tallymq: Out.Publish was called after its function had returned, so the message is not sent")
-	// The cluster recognizes the first two words.
+	// The broker recognizes the first two words.
 	errRepairHeld = errors.New("repair held: its messages may take effect twice. `tallymq reconcile --repair " +
 		"--skip-held` applies it without them, and a redrive by its id or this reason with them")
 )
@@ -46,7 +46,7 @@ func (o *Out) Publish(message Message) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.client == nil {
-		o.client = &Client{log: slog.Default(), cluster: &cluster{started: time.UnixMilli(0)}}
+		o.client = &Client{log: slog.Default(), broker: &broker{started: time.UnixMilli(0)}}
 		o.savepoints = &tables.Savepoints{}
 	}
 	if o.isClosed {

@@ -38,7 +38,7 @@ const (
 	deciding
 )
 
-// item is a message or a decision on its way to the cluster.
+// item is a message or a decision on its way to the broker.
 type item struct {
 	outgoing
 	queue, queueCount uint32
@@ -81,7 +81,7 @@ type lane struct {
 // producer sends messages and decisions.
 type producer struct {
 	client   *Client
-	cluster  *cluster
+	broker   *broker
 	instance uint64
 	frames   atomic.Uint64
 	turn     atomic.Uint32 // spreads messages without a key over the queues
@@ -102,7 +102,7 @@ func newProducer(client *Client) *producer {
 	var random [8]byte
 	rand.Read(random[:])
 	return &producer{
-		client: client, cluster: client.cluster, instance: cmp.Or(binary.BigEndian.Uint64(random[:]), 1),
+		client: client, broker: client.broker, instance: cmp.Or(binary.BigEndian.Uint64(random[:]), 1),
 		buffer: semaphore.NewWeighted(client.config.BufferBytes),
 		lanes:  map[laneKey]*lane{}, streams: map[target]*produceStream{}, open: map[ID]struct{}{},
 	}
@@ -152,14 +152,14 @@ func (p *producer) pauseIfStale(ctx context.Context, err error, retries int, dea
 
 // place chooses an item's queue, and returns the shard of that queue.
 func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
-	route, err := p.cluster.topic(ctx, it.topic)
+	route, err := p.broker.topic(ctx, it.topic)
 	if err != nil {
 		return 0, err
 	}
 	it.queueCount = uint32(len(route.QueueShards))
 	switch {
 	case it.key == "" && route.OrderedByKey:
-		p.cluster.topics.Delete(it.topic) // The topic may be recreated without key order.
+		p.broker.topics.Delete(it.topic) // The topic may be recreated without key order.
 		return 0, fmt.Errorf("%w: the topic %q is ordered by key, so each message needs a key", ErrInvalidMessage, it.topic)
 	case it.request != nil:
 		it.queue = queueOfRequest(it.outgoing, route)
@@ -168,7 +168,7 @@ func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
 	default:
 		// Runs of messages go to one queue, because a frame with few batches is cheaper.
 		queue := (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
-		it.queue = p.cluster.view.Load().favouredQueue(queue, route.QueueShards, p.cluster.nowMs())
+		it.queue = p.broker.view.Load().favouredQueue(queue, route.QueueShards, p.broker.nowMs())
 	}
 	return route.QueueShards[it.queue], nil
 }
@@ -322,7 +322,7 @@ func (p *producer) decideSoon(half *Half, commit bool, confirmed func(ID)) {
 	it.then = func(err error) {
 		switch {
 		case errors.Is(err, ErrAlreadyRolledBack) || errors.Is(err, ErrAlreadyCommitted):
-			p.client.log.Error("tallymq: the database and the cluster disagree about a transaction",
+			p.client.log.Error("tallymq: the database and the broker disagree about a transaction",
 				"id", half.id, "committed_in_database", commit, "error", err)
 		case err != nil:
 			p.client.logRarely(slog.LevelWarn, "", "tallymq: a decision was not stored; a check will decide",

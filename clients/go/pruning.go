@@ -114,9 +114,9 @@ func (p *pruner) takeLease(ctx context.Context, interval time.Duration) error {
 // message may be a second copy, whose row was written earlier and on any queue. A message goes from unfinished to dead
 // to redriven, so they are read in this order.
 func (p *pruner) plan(ctx context.Context) error {
-	cluster := p.db.client.cluster
+	broker := p.db.client.broker
 	var topic pb.GetTopicReply
-	if err := cluster.callAny(ctx, pb.Admin_GetTopic_FullMethodName, &pb.GetTopicRequest{Name: p.inbox.Topic}, &topic); err != nil {
+	if err := broker.callAny(ctx, pb.Admin_GetTopic_FullMethodName, &pb.GetTopicRequest{Name: p.inbox.Topic}, &topic); err != nil {
 		return err
 	}
 	if err := p.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
@@ -152,7 +152,7 @@ func (p *pruner) plan(ctx context.Context) error {
 
 func (p *pruner) scan(ctx context.Context, queue int, offset uint64, sinceMs int64) (*pb.ScanGroupReply, error) {
 	reply := &pb.ScanGroupReply{}
-	return reply, p.db.client.cluster.callAny(ctx, pb.Admin_ScanGroup_FullMethodName, &pb.ScanGroupRequest{
+	return reply, p.db.client.broker.callAny(ctx, pb.Admin_ScanGroup_FullMethodName, &pb.ScanGroupRequest{
 		Group: p.inbox.Group, Topic: p.inbox.Topic, Queue: uint32(queue), Offset: offset, SinceTimeMs: sinceMs,
 	}, reply)
 }
@@ -177,7 +177,7 @@ func (p *pruner) holdBackByDeadLetters(ctx context.Context, queues []*pb.ScanGro
 	first := map[int]uint64{}
 	for isFirstPage := true; isFirstPage || len(request.After) > 0; isFirstPage = false {
 		var page pb.BrowseDeadLettersReply
-		if err := p.db.client.cluster.callAny(ctx, pb.Admin_BrowseDeadLetters_FullMethodName, request, &page); err != nil {
+		if err := p.db.client.broker.callAny(ctx, pb.Admin_BrowseDeadLetters_FullMethodName, request, &page); err != nil {
 			return err
 		}
 		for _, dead := range page.DeadLetters {

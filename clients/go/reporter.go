@@ -169,7 +169,7 @@ func (r *reporter) extend(ctx context.Context, works []*work, beginAttempt bool)
 	return err
 }
 
-// rangesOf returns the ranges of messages. The cluster refuses a whole range if one of its messages is lost, so only
+// rangesOf returns the ranges of messages. The broker refuses a whole range if one of its messages is lost, so only
 // acknowledgements, which are many, merge consecutive offsets.
 func (r *reporter) rangesOf(messages []leased, merges bool) (ranges []*pb.LeasedRange) {
 	slices.SortFunc(messages, func(a, b leased) int {
@@ -192,7 +192,7 @@ func (r *reporter) call(ctx context.Context, method string, ranges []*pb.LeasedR
 	lost := map[leased]bool{}
 	for part := range slices.Chunk(ranges, rangesMax) {
 		var reply pb.LeaseReply
-		if err := r.consumer.client.cluster.callLeader(ctx, r.shard, method, request(part), &reply); err != nil {
+		if err := r.consumer.client.broker.callLeader(ctx, r.shard, method, request(part), &reply); err != nil {
 			return lost, err
 		}
 		for i, result := range reply.Results[:min(len(reply.Results), len(part))] {

@@ -46,7 +46,7 @@ func (c *Client) putRetryPolicy(ctx context.Context, topic, group string, policy
 		BackoffMsMax: uint32(policy.BackoffMax.Milliseconds()),
 	}}
 	var reply pb.PutGroupReply
-	if err := c.cluster.callAny(ctx, pb.Admin_PutGroup_FullMethodName, request, &reply); err != nil {
+	if err := c.broker.callAny(ctx, pb.Admin_PutGroup_FullMethodName, request, &reply); err != nil {
 		return err
 	}
 	log := c.log.With("topic", topic, "group", group)

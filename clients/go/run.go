@@ -44,7 +44,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 // back the messages that have not begun, waits for running handlers, and returns nil. Handlers that are still running
 // after Config.Timeout have their context cancelled and cannot commit, and Run returns at most 15 s later.
 //
-// Run waits out an outage of the cluster or the database, and messages use no attempts meanwhile. It returns an error
+// Run waits out an outage of the broker or the database, and messages use no attempts meanwhile. It returns an error
 // if it cannot start for another reason, such as a wrong dialect, or a missing table, topic or grant. A user or a
 // database may yet be created, so Run logs that error and waits.
 func (s *Store[Tx]) Run(ctx context.Context) error {

@@ -15,7 +15,7 @@ import (
 
 // Store joins a client to the application's database. Tx is the type of the transactions that it hands out.
 //
-// From its first Transact or Run until the client is closed, a store answers the cluster's checks and cleans up its
+// From its first Transact or Run until the client is closed, a store answers the broker's checks and cleans up its
 // tables, on connections of the same pool.
 type Store[Tx any] struct {
 	client    *Client
@@ -48,7 +48,7 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 	return &Store[Tx]{client: client, driver: driver, db: db, gate: gate, deadlocks: deadlocks}, nil
 }
 
-// Migrate creates the client's tables, if any are missing. It needs no cluster, and any number of processes may call
+// Migrate creates the client's tables, if any are missing. It needs no broker, and any number of processes may call
 // it at once. It waits for locks a second at a time, until the Timeout.
 func (s *Store[Tx]) Migrate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, s.client.config.Timeout)
@@ -122,7 +122,7 @@ func (s *Store[Tx]) TransactWith(ctx context.Context, options sql.TxOptions, wor
 }
 
 // Enqueue writes messages into the outbox table, in a transaction that the caller has begun and will commit. It needs
-// no cluster. `tallymq relay DATABASE_URL --group SERVICE` sends them afterwards, once and in order for each key.
+// no broker. `tallymq relay DATABASE_URL --group SERVICE` sends them afterwards, once and in order for each key.
 //
 // Messages from Transact can overtake those that wait in the outbox, so send all messages of a key in the same way.
 // After an error, roll the transaction back.
@@ -269,7 +269,7 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	}
 	t.half = half
 	out.setIDs(ids)
-	if err := t.conn.WriteMarker(ctx, half.id.String(), t.db.client.cluster.nowMs()); err != nil {
+	if err := t.conn.WriteMarker(ctx, half.id.String(), t.db.client.broker.nowMs()); err != nil {
 		return fmt.Errorf("tallymq: the marker was not written; a check may have rolled the transaction back: %w", explain(err))
 	}
 	return nil

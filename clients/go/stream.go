@@ -36,7 +36,7 @@ func (p *producer) streamTo(at target) *produceStream {
 	}
 	p.streams[at] = s
 	go func() {
-		s.err = statusError(s.serve(p.client.alive, p.cluster, at))
+		s.err = statusError(s.serve(p.client.alive, p.broker, at))
 		p.mu.Lock()
 		delete(p.streams, at)
 		p.mu.Unlock()
@@ -45,10 +45,10 @@ func (p *producer) streamTo(at target) *produceStream {
 	return s
 }
 
-func (s *produceStream) serve(ctx context.Context, cluster *cluster, at target) error {
+func (s *produceStream) serve(ctx context.Context, broker *broker, at target) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	callCtx, conn, err := cluster.dial(ctx, at)
+	callCtx, conn, err := broker.dial(ctx, at)
 	if err != nil {
 		return err
 	}
@@ -84,8 +84,8 @@ func (s *produceStream) serve(ctx context.Context, cluster *cluster, at target) 
 
 // roundTrip sends a request to a shard's leader once, and waits for the reply until the leader changes or ctx ends.
 func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, *Error) {
-	current := p.cluster.view.Load()
-	at, problem := p.cluster.leader(shard)
+	current := p.broker.view.Load()
+	at, problem := p.broker.leader(shard)
 	if problem != nil {
 		return nil, problem
 	}
@@ -126,9 +126,9 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 			failure.definite = unsent != nil || failure.definite && (isDenied || failure.Name == "OTHER_CLUSTER")
 			return nil, &failure
 		case <-stuck.C:
-			p.cluster.requestFailed(at)
+			p.broker.requestFailed(at)
 		case <-current.changed:
-			current = p.cluster.view.Load()
+			current = p.broker.view.Load()
 			if current.hasMoved(shard, at) {
 				return nil, giveUp(" no longer leads the shard.")
 			}
@@ -139,16 +139,16 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 }
 
 // exchange sends a frame until the leader takes it or refuses it for good, or until ctx ends. Every attempt has the
-// same identity and the same bytes, so the cluster stores the frame once. The error is ErrOutcomeUnknown unless every
+// same identity and the same bytes, so the broker stores the frame once. The error is ErrOutcomeUnknown unless every
 // attempt certainly had no effect.
 func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, error) {
 	mayBeStored := false
 	for retries := 0; ; retries++ {
-		current := p.cluster.view.Load()
+		current := p.broker.view.Load()
 		reply, problem := p.roundTrip(ctx, shard, frame)
 		if refusal := reply.GetRefusal(); refusal != nil {
 			problem = refusalError(refusal)
-			p.cluster.setClock(refusal.TimeMs, true)
+			p.broker.setClock(refusal.TimeMs, true)
 		}
 		if problem == nil {
 			return reply, nil
@@ -156,11 +156,11 @@ func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.Produce
 		mayBeStored = mayBeStored || !problem.definite
 		isStale := p.dropStaleRoutes(frame, problem, retries)
 		if problem.retryable && problem.retryAfter == 0 {
-			p.cluster.requestFailed(current.leaders[shard])
+			p.broker.requestFailed(current.leaders[shard])
 		}
 		// A token that has expired ends its stream, and the next stream gets a new token.
 		mayRetry := problem.retryable || problem.Name == "UNAUTHENTICATED" && retries == 0
-		pause := max(problem.retryAfter, p.cluster.retryPause(retries))
+		pause := max(problem.retryAfter, p.broker.retryPause(retries))
 		deadline, _ := ctx.Deadline()
 		switch {
 		case isStale && !mayBeStored:
@@ -210,7 +210,7 @@ func (p *producer) dropStaleRoutes(frame *pb.ProduceRequest, problem *Error, ret
 		return false
 	}
 	for _, batch := range batches {
-		p.cluster.topics.Delete(batch.Header.Topic)
+		p.broker.topics.Delete(batch.Header.Topic)
 	}
 	return isStale && batches != nil
 }

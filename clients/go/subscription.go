@@ -51,7 +51,7 @@ func (k *consumer) subscribe(ctx context.Context, at target) error {
 	streamCtx, cancel := context.WithCancel(k.client.alive)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(drainTimeout, cancel) })()
-	callCtx, conn, err := k.client.cluster.dial(streamCtx, at)
+	callCtx, conn, err := k.client.broker.dial(streamCtx, at)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,7 @@ func (k *consumer) subscribe(ctx context.Context, at target) error {
 		}
 		if err != nil {
 			// The topic may have been recreated on other shards.
-			k.client.cluster.topics.Delete(k.topic)
+			k.client.broker.topics.Delete(k.topic)
 			if errors.Is(statusError(err), ErrUnknownTopic) {
 				k.forgetHeld()
 			}
@@ -197,15 +197,15 @@ func (k *consumer) forgetHeld() {
 
 // reporterOf returns the reporter of a queue's shard, and starts it if necessary.
 func (k *consumer) reporterOf(ctx context.Context, queue uint32) (*reporter, error) {
-	cluster := k.client.cluster
-	route, err := cluster.topic(ctx, k.topic)
+	broker := k.client.broker
+	route, err := broker.topic(ctx, k.topic)
 	for retries := 0; err == nil && int(queue) >= len(route.QueueShards); retries++ {
 		// Queues were added, and the node that answered may not know that yet.
-		cluster.topics.Delete(k.topic)
+		broker.topics.Delete(k.topic)
 		if !sleep(ctx, backoff(retries, retryPauseMax)) {
 			return nil, ctx.Err()
 		}
-		route, err = cluster.topic(ctx, k.topic)
+		route, err = broker.topic(ctx, k.topic)
 	}
 	if err != nil {
 		return nil, err

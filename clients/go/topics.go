@@ -37,7 +37,7 @@ func (c *Client) DeclareTopic(ctx context.Context, name string, options TopicOpt
 	}
 	found, err := c.findTopic(ctx, request)
 	if errors.Is(err, ErrUnknownTopic) {
-		err = c.cluster.callAny(ctx, pb.Admin_CreateTopic_FullMethodName, request, &pb.CreateTopicReply{})
+		err = c.broker.callAny(ctx, pb.Admin_CreateTopic_FullMethodName, request, &pb.CreateTopicReply{})
 		if !errors.Is(err, &Error{Name: "TOPIC_EXISTS"}) {
 			return err
 		}
@@ -54,12 +54,12 @@ func (c *Client) DeclareTopic(ctx context.Context, name string, options TopicOpt
 // the topic. But a route does not show priorities.
 func (c *Client) findTopic(ctx context.Context, declared *pb.CreateTopicRequest) (TopicOptions, error) {
 	if !declared.Settings.Priority {
-		c.cluster.topics.Delete(declared.Name)
-		route, err := c.cluster.topic(ctx, declared.Name)
+		c.broker.topics.Delete(declared.Name)
+		route, err := c.broker.topic(ctx, declared.Name)
 		return TopicOptions{OrderedByKey: route.GetOrderedByKey()}, err
 	}
 	var reply pb.GetTopicReply
-	err := c.cluster.callAny(ctx, pb.Admin_GetTopic_FullMethodName, &pb.GetTopicRequest{Name: declared.Name}, &reply)
+	err := c.broker.callAny(ctx, pb.Admin_GetTopic_FullMethodName, &pb.GetTopicRequest{Name: declared.Name}, &reply)
 	return TopicOptions{Priority: reply.GetTopic().GetSettings().GetPriority()}, err
 }
 

@@ -248,7 +248,7 @@ func TestConcurrentTransactions(t *testing.T) {
 	})
 }
 
-func TestUnreachableClusterCommitsNothing(t *testing.T) {
+func TestUnreachableBrokerCommitsNothing(t *testing.T) {
 	forDrivers(t, []string{"sqlite"}, func(d *database) {
 		unreachable := newProxy(d.T, d.nodes[0])
 		unreachable.isDown.Store(true)

@@ -1,7 +1,7 @@
 // Bank is the teller or the clerk of the bank workload, tests/workloads/two_banks.py. It has the arguments and the
 // input of bank_teller.py and bank_clerk.py, and sends no sagas. It uses pgx for PostgreSQL, and database/sql for MySQL.
 //
-// Usage: bank teller CLUSTER TOPIC KIND WHERE WORKERS | bank clerk CLUSTER TOPIC KIND WHERE
+// Usage: bank teller BROKER TOPIC KIND WHERE WORKERS | bank clerk BROKER TOPIC KIND WHERE
 package main
 
 import (
@@ -60,9 +60,9 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, role, cluster, topic, kind, where string) error {
+func run(ctx context.Context, role, broker, topic, kind, where string) error {
 	client, err := tallymq.NewClient(tallymq.Config{
-		Nodes:   strings.Split(strings.TrimPrefix(cluster, "tally://"), ","),
+		Nodes:   strings.Split(strings.TrimPrefix(broker, "tally://"), ","),
 		Service: role + "-" + kind,
 		Timeout: 10 * time.Second,
 	})

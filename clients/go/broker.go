@@ -63,12 +63,17 @@ func (v *view) leads(at target) bool {
 	return len(v.led[at]) > 0
 }
 
-// cluster follows the leaders of the shards, and knows the queues of the topics in use.
-type cluster struct {
+// cluster is the receiver of the methods in pernode.go.
+type cluster = broker
+
+// broker is the client's access to the broker: it follows the leaders of the shards, and knows the queues of the topics
+// in use.
+type broker struct {
 	client *Client
 	view   atomic.Pointer[view]
 	wake   chan struct{}
-	name   atomic.Pointer[string]
+	// clusterName is what every call asks the node to belong to: that of the Config, or else of the first reply.
+	clusterName atomic.Pointer[string]
 	// polled is closed when the first poll has ended. Lookups wait for it, and so need not search for a live node too.
 	polled chan struct{}
 	// spreadMs is from the latest route.
@@ -95,35 +100,35 @@ type cluster struct {
 	trouble trouble
 }
 
-func newCluster(client *Client) *cluster {
-	c := &cluster{
+func newBroker(client *Client) *broker {
+	b := &broker{
 		client: client, wake: make(chan struct{}, 1), started: time.Now(), conns: map[string]*grpc.ClientConn{},
 		nodes: map[string]*node{}, shards: map[uint32]*pb.RouteShard{},
 		polled: make(chan struct{}),
 		// A random first entry spreads the clients over the nodes.
 		entry: client.config.Nodes[rand.N(len(client.config.Nodes))],
 	}
-	c.clockMs.Store(c.started.UnixMilli())
-	c.name.Store(&client.config.Cluster)
-	c.view.Store(&view{changed: make(chan struct{})})
-	return c
+	b.clockMs.Store(b.started.UnixMilli())
+	b.clusterName.Store(&client.config.Cluster)
+	b.view.Store(&view{changed: make(chan struct{})})
+	return b
 }
 
 // nowMs returns the broker's time in Unix milliseconds.
-func (c *cluster) nowMs() int64 {
-	return c.clockMs.Load() + time.Since(c.started).Milliseconds()
+func (b *broker) nowMs() int64 {
+	return b.clockMs.Load() + time.Since(b.started).Milliseconds()
 }
 
 // setClock takes the time that a node has just reported. The time of a leader that enforces deadlines wins.
-func (c *cluster) setClock(timeMs int64, byLeader bool) {
-	if timeMs != 0 && (byLeader || !c.clockIsExact.Load()) {
-		c.clockMs.Store(timeMs - time.Since(c.started).Milliseconds())
-		c.clockIsExact.Store(byLeader)
+func (b *broker) setClock(timeMs int64, byLeader bool) {
+	if timeMs != 0 && (byLeader || !b.clockIsExact.Load()) {
+		b.clockMs.Store(timeMs - time.Since(b.started).Milliseconds())
+		b.clockIsExact.Store(byLeader)
 	}
 }
 
 // ask returns the first reply to a Route call, and the address that it came from.
-func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.RouteReply, string, error) {
+func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteReply, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	type answer struct {
@@ -132,7 +137,7 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 		err     error
 		took    time.Duration
 	}
-	addresses := c.addresses(turn)
+	addresses := b.addresses(turn)
 	answers := make(chan answer, len(addresses))
 	var problem *Error
 	for asked, failed := 0, 0; failed < len(addresses); {
@@ -144,11 +149,11 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 			if asked-failed >= askedAtOnce {
 				wait = slowHedgeAfter
 			}
-			hedge = time.After(wait + c.spread()/4)
+			hedge = time.After(wait + b.spread()/4)
 			go func() {
 				reply := &pb.RouteReply{}
 				began := time.Now()
-				err := c.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
+				err := b.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
 					&pb.RouteRequest{Topics: topics}, reply)
 				answers <- answer{reply, address, err, time.Since(began)}
 			}()
@@ -157,9 +162,9 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 		case <-hedge:
 		case a := <-answers:
 			if a.err == nil {
-				c.name.Store(&a.reply.Cluster)
-				c.noteAnswer(a.reply, a.took)
-				c.setClock(a.reply.TimeMs, false)
+				b.clusterName.Store(&a.reply.Cluster)
+				b.noteAnswer(a.reply, a.took)
+				b.setClock(a.reply.TimeMs, false)
 				return a.reply, a.address, nil
 			}
 			failed++
@@ -173,44 +178,44 @@ func (c *cluster) ask(ctx context.Context, turn int, topics []string) (*pb.Route
 
 // addresses returns whom to ask, beginning so many turns after the entry, which may be cut off or behind. A client that
 // forwards stays with its entry, since its streams go there.
-func (c *cluster) addresses(turn int) []string {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	addresses := slices.Clone(c.client.config.Nodes)
-	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
-		if n := c.nodes[name]; n.wasDirect && !slices.Contains(addresses, n.address) {
+func (b *broker) addresses(turn int) []string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	addresses := slices.Clone(b.client.config.Nodes)
+	for _, name := range slices.Sorted(maps.Keys(b.nodes)) {
+		if n := b.nodes[name]; n.wasDirect && !slices.Contains(addresses, n.address) {
 			addresses = append(addresses, n.address)
 		}
 	}
-	first := max(slices.Index(addresses, c.entry), 0)
-	if !c.mustForward() || len(c.view.Load().leaders) < len(c.shards) {
+	first := max(slices.Index(addresses, b.entry), 0)
+	if !b.mustForward() || len(b.view.Load().leaders) < len(b.shards) {
 		first = (first + turn) % len(addresses)
 	}
 	return slices.Concat(addresses[first:], addresses[:first])
 }
 
 // learn takes a route reply. The caller holds c.mu.
-func (c *cluster) learn(reply *pb.RouteReply, entry string) {
-	if reply.Epoch != c.epoch {
-		clear(c.shards) // Terms start over in a restored cluster.
+func (b *broker) learn(reply *pb.RouteReply, entry string) {
+	if reply.Epoch != b.epoch {
+		clear(b.shards) // Terms start over in a restored cluster.
 	}
-	c.entry, c.epoch = entry, reply.Epoch
-	c.route = reply
-	c.spreadMs.Store(reply.SpreadMs)
+	b.entry, b.epoch = entry, reply.Epoch
+	b.route = reply
+	b.spreadMs.Store(reply.SpreadMs)
 	for _, shard := range reply.Shards {
 		// A lower term is stale, unless the leader that it would replace is gone.
-		known := c.shards[shard.Shard]
+		known := b.shards[shard.Shard]
 		if known == nil || shard.Term > known.Term || shard.Leader != "" && shard.Term == known.Term ||
-			c.nodes[known.Leader] == nil || c.nodes[known.Leader].reach == down {
-			c.shards[shard.Shard] = shard
+			b.nodes[known.Leader] == nil || b.nodes[known.Leader].reach == down {
+			b.shards[shard.Shard] = shard
 		}
 	}
 	nodes := map[string]*node{}
 	for _, advertised := range reply.Nodes {
-		n := c.nodes[advertised.Node]
+		n := b.nodes[advertised.Node]
 		if n == nil || n.address != advertised.ClientAddress {
 			n = &node{name: advertised.Node, address: advertised.ClientAddress}
-			if isAtOwnAddress(reply, entry) && slices.Contains(c.client.config.Nodes, n.address) {
+			if isAtOwnAddress(reply, entry) && slices.Contains(b.client.config.Nodes, n.address) {
 				// The program's other addresses then need no probe either.
 				n.setReach(direct)
 			}
@@ -218,15 +223,15 @@ func (c *cluster) learn(reply *pb.RouteReply, entry string) {
 		nodes[n.name] = n
 		n.isDisconnected = advertised.Disconnected
 	}
-	c.nodes = nodes
-	c.probeNodes()
-	c.publishView()
+	b.nodes = nodes
+	b.probeNodes()
+	b.publishView()
 }
 
 // mustForward reports whether a leader is hidden. The caller holds c.mu.
-func (c *cluster) mustForward() bool {
-	for _, shard := range c.shards {
-		if n := c.nodes[shard.Leader]; n != nil && n.reach == hidden {
+func (b *broker) mustForward() bool {
+	for _, shard := range b.shards {
+		if n := b.nodes[shard.Leader]; n != nil && n.reach == hidden {
 			return true
 		}
 	}
@@ -234,11 +239,11 @@ func (c *cluster) mustForward() bool {
 }
 
 // publishView replaces the view if it has changed. The caller holds c.mu.
-func (c *cluster) publishView() {
+func (b *broker) publishView() {
 	next := &view{leaders: map[uint32]target{}, led: map[target][]uint32{}, changed: make(chan struct{})}
-	forwards, entry := c.mustForward(), target{c.entry, true}
-	for number, shard := range c.shards {
-		if n := c.nodes[shard.Leader]; forwards && n != nil {
+	forwards, entry := b.mustForward(), target{b.entry, true}
+	for number, shard := range b.shards {
+		if n := b.nodes[shard.Leader]; forwards && n != nil {
 			next.leaders[number] = entry
 		} else if n != nil && n.reach == direct {
 			next.leaders[number] = target{address: n.address}
@@ -247,56 +252,56 @@ func (c *cluster) publishView() {
 	for number, at := range next.leaders {
 		next.led[at] = append(next.led[at], number)
 	}
-	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
-		if n := c.nodes[name]; n.reach == direct {
+	for _, name := range slices.Sorted(maps.Keys(b.nodes)) {
+		if n := b.nodes[name]; n.reach == direct {
 			next.nodes = append(next.nodes, target{address: n.address})
 		}
 	}
 	if forwards {
 		next.nodes = []target{entry}
-		c.client.logRarely(slog.LevelInfo, "", "tallymq: forwarding, because a leader cannot be reached at the address "+
-			"that it advertises", "through", c.entry)
+		b.client.logRarely(slog.LevelInfo, "", "tallymq: forwarding, because a leader cannot be reached at the address "+
+			"that it advertises", "through", b.entry)
 	}
-	if old := c.view.Load(); !maps.Equal(old.leaders, next.leaders) || !slices.Equal(old.nodes, next.nodes) {
-		c.view.Store(next)
+	if old := b.view.Load(); !maps.Equal(old.leaders, next.leaders) || !slices.Equal(old.nodes, next.nodes) {
+		b.view.Store(next)
 		close(old.changed)
 	}
 }
 
 // leader returns the target for a shard.
-func (c *cluster) leader(shard uint32) (target, *Error) {
-	if at, ok := c.view.Load().leaders[shard]; ok {
+func (b *broker) leader(shard uint32) (target, *Error) {
+	if at, ok := b.view.Load().leaders[shard]; ok {
 		return at, nil
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.problem != nil {
-		return target{}, notSent("No node answers: %v", c.problem)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.problem != nil {
+		return target{}, notSent("No node answers: %v", b.problem)
 	}
 	return target{}, notSent("No reachable node leads shard %d; an election may be running.", shard)
 }
 
 // topic returns a topic's route, from the cache if possible.
-func (c *cluster) topic(ctx context.Context, name string) (*pb.RouteTopic, error) {
-	if route, ok := c.topics.Load(name); ok {
+func (b *broker) topic(ctx context.Context, name string) (*pb.RouteTopic, error) {
+	if route, ok := b.topics.Load(name); ok {
 		return route.(*pb.RouteTopic), nil
 	}
 	select {
-	case result := <-c.lookups.DoChan(name, func() (any, error) { return c.lookUp(name) }):
+	case result := <-b.lookups.DoChan(name, func() (any, error) { return b.lookUp(name) }):
 		return result.Val.(*pb.RouteTopic), result.Err
 	case <-ctx.Done():
 		return nil, unavailable(ctx.Err())
 	}
 }
 
-func (c *cluster) lookUp(name string) (route *pb.RouteTopic, err error) {
+func (b *broker) lookUp(name string) (route *pb.RouteTopic, err error) {
 	lacking := 0
-	err = c.retry(c.client.alive, func(ctx context.Context) error {
+	err = b.retry(b.client.alive, func(ctx context.Context) error {
 		select {
-		case <-c.polled:
+		case <-b.polled:
 		case <-ctx.Done():
 		}
-		reply, _, err := c.ask(ctx, lacking, []string{name})
+		reply, _, err := b.ask(ctx, lacking, []string{name})
 		if err != nil {
 			return err
 		}
@@ -308,24 +313,24 @@ func (c *cluster) lookUp(name string) (route *pb.RouteTopic, err error) {
 			}
 		}
 		route = reply.Topics[0]
-		c.topics.Store(name, route)
+		b.topics.Store(name, route)
 		return nil
 	})
 	return route, err
 }
 
 // retry repeats an idempotent call until it succeeds, fails for good, or the Timeout has passed.
-func (c *cluster) retry(ctx context.Context, call func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, c.client.config.Timeout)
+func (b *broker) retry(ctx context.Context, call func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, b.client.config.Timeout)
 	defer cancel()
 	var last *Error
 	for retries := 0; ; retries++ {
-		current := c.view.Load()
+		current := b.view.Load()
 		err := call(ctx)
 		if err == nil {
 			return nil
 		}
-		if c.client.alive.Err() != nil {
+		if b.client.alive.Err() != nil {
 			return ErrClosed
 		}
 		problem := statusError(err)
@@ -335,15 +340,15 @@ func (c *cluster) retry(ctx context.Context, call func(context.Context) error) e
 		if ctx.Err() == nil {
 			last = problem
 		}
-		if !current.pause(ctx, problem, c.retryPause(retries)) {
+		if !current.pause(ctx, problem, b.retryPause(retries)) {
 			return unavailable(fmt.Errorf("%w (%w)", cmp.Or(last, problem), ctx.Err()))
 		}
 	}
 }
 
 // retryPause returns the backoff of a request. With many clients it grows further, so that their retries add no load.
-func (c *cluster) retryPause(retries int) time.Duration {
-	return backoff(retries, retryPauseMax+c.spread()/16)
+func (b *broker) retryPause(retries int) time.Duration {
+	return backoff(retries, retryPauseMax+b.spread()/16)
 }
 
 // pause waits for the time that an error names, and then until the backoff has passed or the view is replaced. It
@@ -360,9 +365,9 @@ func (v *view) pause(ctx context.Context, problem *Error, backoff time.Duration)
 }
 
 // await reports whether the view meets a condition before the time has passed or ctx has ended.
-func (c *cluster) await(ctx context.Context, limit time.Duration, isMet func(*view) bool) bool {
+func (b *broker) await(ctx context.Context, limit time.Duration, isMet func(*view) bool) bool {
 	timeout := time.After(limit)
-	for current := c.view.Load(); !isMet(current); current = c.view.Load() {
+	for current := b.view.Load(); !isMet(current); current = b.view.Load() {
 		select {
 		case <-current.changed:
 		case <-timeout:
@@ -375,43 +380,43 @@ func (c *cluster) await(ctx context.Context, limit time.Duration, isMet func(*vi
 }
 
 // callLeader makes an idempotent call at the leader of a shard.
-func (c *cluster) callLeader(ctx context.Context, shard uint32, method string, request, reply any) error {
-	return c.retry(ctx, func(ctx context.Context) error {
-		at, problem := c.leader(shard)
+func (b *broker) callLeader(ctx context.Context, shard uint32, method string, request, reply any) error {
+	return b.retry(ctx, func(ctx context.Context) error {
+		at, problem := b.leader(shard)
 		if problem != nil {
-			c.requestFailed(at)
+			b.requestFailed(at)
 			return problem
 		}
 		attempt, cancel := context.WithCancel(ctx)
 		defer cancel()
 		defer time.AfterFunc(stuckAfter, func() {
-			c.awaitSuccessor(attempt, shard, at)
+			b.awaitSuccessor(attempt, shard, at)
 			cancel()
 		}).Stop()
-		err := c.invoke(attempt, at, method, request, reply)
+		err := b.invoke(attempt, at, method, request, reply)
 		if err != nil && ctx.Err() == nil && statusError(err).retryable {
-			c.requestFailed(at)
+			b.requestFailed(at)
 		}
 		return err
 	})
 }
 
 // awaitSuccessor returns once a shard has another leader than the one at which a call is stuck, or ctx has ended.
-func (c *cluster) awaitSuccessor(ctx context.Context, shard uint32, at target) {
+func (b *broker) awaitSuccessor(ctx context.Context, shard uint32, at target) {
 	for ctx.Err() == nil {
-		c.requestFailed(at)
-		if c.await(ctx, stuckAfter, func(v *view) bool { return v.hasMoved(shard, at) }) {
+		b.requestFailed(at)
+		if b.await(ctx, stuckAfter, func(v *view) bool { return v.hasMoved(shard, at) }) {
 			return
 		}
 	}
 }
 
 // callAny makes an idempotent call at any node, which forwards it if necessary.
-func (c *cluster) callAny(ctx context.Context, method string, request, reply any) error {
+func (b *broker) callAny(ctx context.Context, method string, request, reply any) error {
 	attempts := 0
-	return c.retry(ctx, func(ctx context.Context) error {
-		addresses := c.addresses(0)
+	return b.retry(ctx, func(ctx context.Context) error {
+		addresses := b.addresses(0)
 		attempts++
-		return c.invoke(ctx, target{addresses[(attempts-1)%len(addresses)], true}, method, request, reply)
+		return b.invoke(ctx, target{addresses[(attempts-1)%len(addresses)], true}, method, request, reply)
 	})
 }
