@@ -6,6 +6,19 @@ Design rules:
       `_runtime.sending` implements these steps, and is the best place to start reading.
     - The messages of concurrent callers are batched into frames, which are requests to one shard (`_produce.batcher`).
     - Importing this package is cheap: each name is imported on first use.
+
+The API:
+    - `client`, `aio`: the two clients. `receiving`, `types` and `exceptions` have what they return and raise.
+    - `admin`, `doctor`: administration from code, and the checks of a database's setup.
+    - `sagas`, `django`, `celery`, `tracing`: sagas, and the integrations.
+    - `memory`: a broker for tests. `databases`: the SQL of the client's tables.
+
+The implementation:
+    - `_runtime` assembles a client from `_produce`, `_consume`, `_transactions`, `_outbox`, `_inbox` and `_pruning`.
+    - `_transport` reaches the broker. `_db` reaches the application's database, with `_sqlalchemy` for that library.
+    - `_backup`, `_cluster` and `_trace` do the work behind `admin`.
+    - `_base`, `_decoding` and `_optional` are helpers. `_extensions` and `_kombu` connect the optional packages.
+    - `cli` is the command line, and `relay`, `sink` and `load` implement its commands `relay`, `sink` and `bench`.
 """
 
 from __future__ import annotations

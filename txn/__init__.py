@@ -47,7 +47,9 @@ The invariants, each explained in the module that maintains it:
   that was in doubt.
 
 Start with `model.types`, `model.commands` and `model.outcomes`, then read the dispatch tables in `machine`.
-`model.state` and `model.keys` define the stored layout, and `model.draft` buffers an entry's writes.
+`model.state` and `model.keys` define the stored layout, and `model.draft` buffers an entry's writes. The commands are
+applied in `messages` (producers), `consumption` (consumers), `maintenance` (timers and retention), and `metadata` and
+`mqtt` (the metadata shard). `epochs` edits the states offline.
 
 The cost of a command is bounded by its own size: nothing is found by a full scan, no stored value grows with the number
 of messages, and publishing, preparing or deciding a whole batch costs the same whatever its record count.

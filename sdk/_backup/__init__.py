@@ -4,5 +4,7 @@
 - `manifest` describes one backup.
 - `repository` holds the manifests, and the chunks that they share.
 - `lock` keeps a prune and a backup apart.
-- `progress` reports how far the work has come.
+- `ordering` sorts the backups by age, in spite of wrong clocks.
+- `epochs` records which nodes were restored.
+- `progress` reports how far the work has come, and `errors` why it has failed.
 """

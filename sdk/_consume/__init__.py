@@ -1,1 +1,18 @@
-"""Consumers: subscriptions, flow control, handlers, the inbox and leases."""
+"""Consumers: subscriptions, flow control, handlers, the inbox and leases.
+
+A message takes this path. Start with `consumer`.
+
+    subscription -> buffer -> work_queue -> consumer -> handlers -> leases
+
+- Before the first message: `options` validates the arguments, `signature` reads what the handler takes, and `groups`
+  registers with the group, under a name from `handler_names`.
+- Receiving: `subscription` has a stream to each node, and `credit` decides how much to ask for. `buffer` holds the
+  messages (`received`) and keeps their leases alive. `broadcast` replaces it for a consumer without a group.
+- Handling: `work_queue` keeps a key's messages in sequence, and `handlers` calls the application. `group_commit`
+  decides which messages share a transaction, and `interceptor` lets sagas wrap the call. For `receive()`, `puller`
+  hands the messages to the program instead.
+- Failures: `failures` skips the later messages of a failed key, `isolation` runs suspect messages alone, and
+  `inbox_outage` waits out the database. `final_failures` tells the interceptor of a message's last failure.
+- Outcomes: `leases` sends acknowledgements, nacks, releases and extensions in batches.
+- Logs: `conflict_log`, `dead_letter_log` and `lost_leases`.
+"""

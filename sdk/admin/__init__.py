@@ -1,9 +1,17 @@
 """`tally.admin`: everything that an operator can do, from code. The command line is built on it.
 
 Each subject is a module with its methods, written once for both clients, and the classes that they return.
-`operations` has those for topics and groups, whose classes are in `results`, and joins them all. `_calls` runs a
-method, `_reading` turns a reply into a result, `_nodes` asks single nodes, and `_backup` takes a backup. The in-memory
-broker answers in `tallymq.memory.admin`. `_extended` adds the operations that only the command line needs.
+
+- Topics and groups: `operations`, which also joins all methods, with its classes in `results`, and `purges`.
+- Messages: `browsing`, `messages` (delayed ones and dead letters), `traces`, `transactions`, `inboxes` and `erasure`.
+- The cluster: `cluster`, `membership`, `connections`, `backups` and `mirrors`.
+- Security: `access`, `tenants` and `audit`.
+- Other protocols: `mqtt` and `webhooks`.
+
+Internally, `_calls` runs a method, `_reading` turns a reply into a result, `_nodes` asks single nodes, and
+`_publishing` publishes to one queue. `_backup` takes a backup, and `_reconcile` compares a topic with databases.
+`_extended` adds the operations that only the command line needs. The in-memory broker answers in
+`tallymq.memory.admin`.
 """
 
 from tallymq._cluster.health import Finding, ZoneLoss

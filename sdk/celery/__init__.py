@@ -8,6 +8,7 @@ Modules:
     subscriptions, window: Consuming a queue of tasks, within Celery's prefetch count.
     mailboxes: Receiving broadcasts: commands, replies, events and results.
     django, sqlalchemy, inbox: Sending with a database's commit, and applying a task once.
+    request, revoked: The worker's side of an `InboxTask`, and the inbox row of one that never runs.
 
 Example:
     app = Celery("shop", broker="tally://localhost:7070", broker_transport_options={"transactional": "django"})

@@ -1,8 +1,24 @@
 """The command line for operators and developers: `tallymq`.
 
-Each noun is a module (`topic.py`, `transaction.py`) that calls the broker through `tally.admin`, which
-`admin.py` runs, and prints through `printer.py`. Every error becomes a `Failure`, with an exit code from `exits.py`.
-Heavy imports happen only after `main` has installed its Ctrl-C handler.
+A command calls the broker through `tally.admin`, which `admin` runs, and prints through `printer`. Every error becomes
+a `Failure` (`failure`), with an exit code from `exits`. Heavy imports happen only after `main` has installed its Ctrl-C
+handler (`interruption`). `program` is the root command.
+
+Each noun is a module. Its helpers follow it in parentheses.
+
+- Messages: `topic` (`topic_purge`), `group` (`group_options`, `group_reset`), `message` (`publish`, `consume`, `tail`,
+  `delayed`, `trace`, `record`), `dead_letter` and `transaction` (`transaction_batches`).
+- The application's database: `migrate`, `doctor`, `inbox`, `reconcile` and `saga`.
+- Programs that keep running: `worker` (`loading`), `relay` and `sink`. `listening` opens their HTTP port.
+- The cluster: `cluster` (`cluster_init`, `machines`), `node` (`node_changes`, `node_folder`), `shard` (`scaling`),
+  `operation`, `connection`, `backup` and `mirror`.
+- Security: `auth`, `user`, `acl`, `tenant`, `audit` and `certs` (`authority`).
+- Other protocols: `mqtt` and `webhook`.
+- Sizing: `bench` (`bench_nodes`, `bench_processes`), and `capacity` for `tallymq plan`.
+- The command line itself: `context` (`context_file`), `completion` and `explain`.
+
+The commands share `command` for global options and confirmation, `values` for parsing, `plan` for the steps that are
+shown before a confirmation, and `progress`.
 """
 
 from __future__ import annotations

@@ -3,6 +3,14 @@
 Frames, batching, retries, checks, leases, marker rows and the inbox are real. Durability, replication and TLS are
 absent. See docs/testing.md.
 
+Tests use `broker`, which controls the `clock` and injects `faults`. The other modules implement it:
+
+- `core` has the lock and the timers, `state` what all parts share, and `shard` the state machine's keys.
+- A client reaches it through `channel` and `streams`.
+- Producers are served by `produce`, `checks` and `cross_shard`.
+- Consumers are served by `consumers`, `groups`, `filters`, `leases` and `broadcast`.
+- `admin` and `transactions` answer `tally.admin`.
+
 Example:
     with Broker() as broker, Tally(broker.url, group="bank", checker=engine) as tally: ...
 """

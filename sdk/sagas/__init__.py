@@ -3,6 +3,7 @@
 They are built on transactional messages, the inbox and delays, and the broker knows nothing of them.
 
     definition    `Step`, `Saga` and `AsyncSaga`: what the starter declares
+    client        what sagas need of a client, and how they run statements
     protocol      the commands and replies between the starter and the participants
     progress      the state machine of one saga, without I/O
     coordinator   the starter's side: starts a saga, and advances it on each reply

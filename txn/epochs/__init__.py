@@ -4,5 +4,6 @@ This runs offline, on the states of all shards, and unlike a command it scans th
 is atomic and idempotent, so an interrupted run can be repeated.
 
 `begin` is the entry point. `metadata` and `transactions` reconcile shards that were cut at different points, `nodes`
-rewrites the registry, and `shard` is their access to a state. `queries.epoch` reads the epoch.
+rewrites the registry, and `shard` is their access to a state. `repairs` reports what was changed, and
+`queries.epoch` reads the epoch.
 """
