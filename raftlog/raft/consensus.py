@@ -249,16 +249,16 @@ class Consensus:
         """Load the log's new base. Call immediately after the log dropped a prefix, before any other event."""
         self._raft.rebase()
 
-    def give_up(self) -> None:
+    def discard_replica(self) -> None:
         """Discard the replica of a removed node by resetting its log.
 
-        Until `given_up` is called, the shard neither sends nor handles messages.
+        Until `replica_discarded` is called, the shard neither sends nor handles messages.
         """
-        self._raft.give_up()
+        self._raft.discard_replica()
 
-    def given_up(self) -> None:
-        """Report that the reset by `give_up` is durable and the state is empty."""
-        self._raft.given_up()
+    def replica_discarded(self) -> None:
+        """Report that the reset by `discard_replica` is durable and the state is empty."""
+        self._raft.replica_discarded()
 
     # Status
 
@@ -343,7 +343,7 @@ class Consensus:
     @property
     def is_left_over(self) -> bool:
         """Whether this node was removed but still has data or a member ID in the shard."""
-        return self._raft.is_removed and not (self._raft.rejoin.has_no_replica() or self._raft.journal.is_giving_up)
+        return self._raft.is_removed and not (self._raft.rejoin.has_no_replica() or self._raft.journal.is_discarding)
 
     @property
     def best_successor(self) -> str:

@@ -33,7 +33,7 @@ class Journal:
         state = log.shard_state(shard)
         self._log = log
         self._shard = shard
-        self.is_giving_up = False
+        self.is_discarding = False
         """Whether the record that discards the replica has been appended, but `rebase` has not been called yet."""
         self._read_ends(state)
         self._term = state.term
@@ -67,24 +67,24 @@ class Journal:
 
         Until `rebase`, nothing is appended, truncated or counted as newly durable.
         """
-        return self.is_giving_up or self._log.base_index(self._shard) != self.base_index
+        return self.is_discarding or self._log.base_index(self._shard) != self.base_index
 
     def rebase(self) -> None:
         """Reload the log's bounds after its base moved, because a snapshot was synced or a prefix was dropped."""
-        self.is_giving_up = False
+        self.is_discarding = False
         self._read_ends(self._log.shard_state(self._shard))
         # Everything up to the base is durable. Later entries are either already known to be durable, or are scanned
         # again.
         self._synced_index = max(min(self._synced_index, self.last_index), self.base_index)
         self._scanned_group_commit = -1
 
-    def give_up(self, storage_id: int) -> None:
+    def discard_replica(self, storage_id: int) -> None:
         """Reset the log to empty, with a new state generation and storage ID. Call `rebase` once that is durable.
 
         The next generation of the state may already hold part of a snapshot, so the reset skips that generation.
         """
         self._log.append_loss(self._shard, Base(generation=self.generation + 2), storage_id)
-        self.is_giving_up = True
+        self.is_discarding = True
 
     # Durability
 

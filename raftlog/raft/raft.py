@@ -220,7 +220,7 @@ class Raft(SyncObjAdapter):
         """Handle a message from `peer`, or drop it if it is not meant for this replica."""
         if message.term > self.term and not self._is_plausible(message.term):
             return
-        if self.journal.is_giving_up or self._handle_before_admission(peer, message, to_member):
+        if self.journal.is_discarding or self._handle_before_admission(peer, message, to_member):
             return
         # A pre-vote carries a term that no node has entered yet, so that term is not adopted. A denied pre-vote carries
         # the voter's real term.
@@ -515,7 +515,7 @@ class Raft(SyncObjAdapter):
             return False
         is_level = index == journal.last_index == self._reported_index == self.leader_commit == self.applied_index
         has_news = self.space is not Space.ENOUGH or self.rejects_new_replicas or self.announced_sync_ms
-        is_changing = journal.is_switching or journal.is_giving_up
+        is_changing = journal.is_switching or journal.is_discarding
         return is_level and not has_news and not is_changing and self._accept_leader(leader, term)
 
     def _accept_leader(self, peer: str, term: int) -> bool:
@@ -915,12 +915,15 @@ class Raft(SyncObjAdapter):
             self.callbacks.on_configuration(self.history.latest)
         self.rejoin.release_lost_state()
 
-    def give_up(self) -> None:
-        """Discard the replica of a removed node. No quorum depends on it. Call `given_up` once the reset is durable."""
-        self.outbox.clear()
-        self.journal.give_up(self.chance.getrandbits(63) | DISCARDED)
+    def discard_replica(self) -> None:
+        """Discard the replica of a removed node. No quorum depends on it.
 
-    def given_up(self) -> None:
+        Call `replica_discarded` once the reset is durable.
+        """
+        self.outbox.clear()
+        self.journal.discard_replica(self.chance.getrandbits(63) | DISCARDED)
+
+    def replica_discarded(self) -> None:
         """Continue with an empty log and state, like a node that never had a replica. A stopped shard resumes."""
         self.health = OK
         self.applied_index = self.commit_index = 0

@@ -16,9 +16,9 @@ must not use its member ID again. It stays silent instead, which Raft tolerates 
 - A replica that no configuration lists also sends requests: it was removed, or lacks the entry that added it.
 - What remains of the lost state stays on disk until no quorum depends on it. If two members lose state at the same
   time, the remains may be the only copies of some entries.
-- A removed node may discard its replica (`give_up`). It then has no data and no ID, and sends no requests. If it is
-  re-added, it is addressed under the wrong storage ID and replies as above. Until the record that discards the replica
-  is durable, the node neither sends nor handles messages.
+- A removed node may discard its replica (`discard_replica`). It then has no data and no ID, and sends no requests. If
+  it is re-added, it is addressed under the wrong storage ID and replies as above. Until the record that discards the
+  replica is durable, the node neither sends nor handles messages.
 - A member that hears from no leader for a long time, stopped or not, sends pre-votes to all reachable nodes and not
   only to known members. The member may have been removed without receiving that entry, and the current leader may have
   joined since.
@@ -28,7 +28,7 @@ must not use its member ID again. It stays silent instead, which Raft tolerates 
 | member, or not added yet          | none of the following                                                 |
 | lost durable state                | `Rejoin.is_needed()`                                                  |
 | removed, replica still on disk    | `is_removed` and `is_left_over`                                       |
-| removed, giving up the replica    | `is_removed` and `journal.is_giving_up`                               |
+| removed, discarding the replica   | `is_removed` and `journal.is_discarding`                              |
 | removed, replica gone             | `is_removed` only: no entries, no ID, and a `DISCARDED` storage ID     |
 """
 

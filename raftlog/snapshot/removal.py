@@ -37,7 +37,7 @@ class Removal:
         """Append the reset record, unless the store is stalled: buffered writes belong to the old state."""
         if self._parts.replica.flush_writes():
             self._group_commit = self._parts.log.open_group_commit
-            self._parts.place.give_up()
+            self._parts.place.discard_replica()
 
     def synced(self) -> bool:
         """Switch to the empty state once the record is durable. Return whether this call switched."""
@@ -46,7 +46,7 @@ class Removal:
             return False
         self._group_commit = 0
         parts.replica.switch(parts.log.shard_state(parts.shard).generation)
-        parts.place.given_up()
+        parts.place.replica_discarded()
         # After a flush, recovery skips the old records and their segments can be deleted.
         parts.flushes.request()
         LOG.info(

@@ -100,10 +100,10 @@ class ShardRaft(Protocol):
     def is_left_over(self) -> bool:
         """Whether this node was removed from the shard but still has its replica."""
 
-    def give_up(self) -> None:
+    def discard_replica(self) -> None:
         """Append the record that resets the log and discards the replica."""
 
-    def given_up(self) -> None:
+    def replica_discarded(self) -> None:
         """Resume with an empty state and an empty log, now that the reset is durable."""
 
 

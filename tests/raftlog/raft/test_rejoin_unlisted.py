@@ -238,7 +238,7 @@ def test_a_node_removed_before_it_knew_its_id_is_notified_and_gives_up_its_repli
         node.consensus.tick()
         settle(world)
     assert (node.consensus.is_removed, node.consensus.is_left_over) == (True, True)
-    node.give_up()
+    node.discard_replica()
     node.sync()
     world.sent.clear()
     world.now += world.settings.election_ms_max

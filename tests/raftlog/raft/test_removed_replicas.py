@@ -123,7 +123,7 @@ def taken_away() -> tuple[World, Node, Node]:
 
 def test_a_node_that_gave_up_its_replica_promises_nothing_and_can_be_readded() -> None:
     world, leader, node = taken_away()
-    node.give_up()
+    node.discard_replica()
     node.sync()
     assert (node.consensus.member, node.consensus.last_index, node.state) == ("", 0, [])
     for _ in range(2):
@@ -154,7 +154,7 @@ def test_a_node_that_gave_up_its_replica_promises_nothing_and_can_be_readded() -
 def test_a_node_giving_up_its_replica_acknowledges_nothing() -> None:
     """Otherwise it would be counted for entries that it is about to delete."""
     world, leader, node = taken_away()
-    node.give_up()
+    node.discard_replica()
     world.sent.clear()
     change(world, leader, AddLearner("c", "", 0))
     for _ in range(4):

@@ -24,7 +24,7 @@ def test_a_stopped_replica_is_given_up_and_returns_healthy(is_told_at_once: bool
         node.consensus.tick()
         settle(world)
     assert (node.consensus.is_removed, node.consensus.is_left_over) == (True, True)
-    node.give_up()
+    node.discard_replica()
     node.sync()
     assert node.consensus.health == "ok"
     change(world, leader, AddLearner("c", "", 0))
@@ -49,7 +49,7 @@ def test_a_stopped_replica_learns_of_its_removal_even_if_its_node_was_readded() 
     assert (node.consensus.is_removed, node.consensus.is_left_over) == (True, True)
     told = "entry 7 could not be applied; the cluster has added this node again since: restart it"
     assert node.consensus.health == told, "this advice is for clusters that never give up replicas"
-    node.give_up()
+    node.discard_replica()
     node.sync()
     beat(world, leader, 12)
     assert (node.consensus.health, node.state) == ("ok", leader.state)

@@ -142,7 +142,7 @@ class Node:
         self.log.append_base(SHARD, len(history), base[0], self.generation + 1, base[1], history)
         return True
 
-    def give_up(self) -> None:
+    def discard_replica(self) -> None:
         """Give up the replica of a shard that this node was removed from. `_use_synced` continues without it."""
         state = self.log.shard_state(SHARD)
         self.world.forgotten[self.name].append(list(self.log.durable(SHARD).entries))
@@ -173,7 +173,7 @@ class Node:
             return
         is_switching = self.log.shard_state(SHARD).generation != self.generation
         if self.world.copies_go and self.removal.is_due and not is_switching:
-            self.give_up()
+            self.discard_replica()
         written = self.log.write_group_commit()
         if written is not None:
             self.syncing = True

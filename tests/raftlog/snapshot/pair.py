@@ -83,12 +83,12 @@ class Place:
     def repair_finished(self, index: int, *, found: bool) -> None:
         self.sought.append((index, found))
 
-    def give_up(self) -> None:
+    def discard_replica(self) -> None:
         assert self.journal is not None
         self.is_left_over = False
-        self.journal.give_up(DISCARDED | 7)
+        self.journal.discard_replica(DISCARDED | 7)
 
-    def given_up(self) -> None:
+    def replica_discarded(self) -> None:
         assert self.journal is not None
         self.journal.rebase()
 
