@@ -231,7 +231,7 @@ def with_header(message: Outgoing, name: str, value: str) -> Outgoing:
     return replace(message, record=record.SerializeToString())
 
 
-def relayed(message: Outgoing) -> Outgoing:
+def with_outbox_header(message: Outgoing) -> Outgoing:
     """Add the outbox header, which tells checks that only the marker row may decide this half message.
 
     A message that has no room for the header is returned unchanged.
@@ -246,7 +246,7 @@ def numbered(message: Outgoing, number: str = "") -> Outgoing:
     return _with_reserved_header(message, record, value)
 
 
-def is_relayed(message: Outgoing) -> bool:
+def has_outbox_header(message: Outgoing) -> bool:
     """Return whether the message has the outbox header."""
     return bool(header_of(messaging_pb2.Record.FromString(message.record), RELAYED_HEADER))
 

@@ -71,7 +71,7 @@ class Settings:
     """The release whose rule decides whether `before_commit` listeners run again for the client's commit."""
 
     @property
-    def has_relay(self) -> bool:
+    def has_shipper(self) -> bool:
         """Whether the client writes to the outbox, always or as a fallback, and so runs an outbox shipper."""
         return self.fallback or self.mode == "outbox"
 

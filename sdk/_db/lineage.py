@@ -182,7 +182,7 @@ def adopt(dialect: str, stamp_text: str) -> Generator[Statement, Rows, bool]:
     return is_known
 
 
-def is_relayed(dialect: str, group: str) -> Generator[Statement, Rows, bool]:
+def has_had_shipper(dialect: str, group: str) -> Generator[Statement, Rows, bool]:
     """Return whether an outbox shipper of this group has ever taken its lease in this database."""
     lease = Statement("SELECT 1 FROM tallymq_relay WHERE producer_group = ?", [group])
     return (yield from is_readable(dialect, "tallymq_relay")) and bool((yield lease).rows)

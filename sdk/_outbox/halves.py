@@ -15,7 +15,7 @@ import logging
 from collections.abc import Generator, Mapping, Sequence
 from typing import Protocol
 
-from tallymq._base.records import Outgoing, is_relayed, message_id_bytes, queue_of_key, relayed
+from tallymq._base.records import Outgoing, has_outbox_header, message_id_bytes, queue_of_key, with_outbox_header
 from tallymq._base.tasks import complete_all
 from tallymq._db import lineage
 from tallymq._db.checker import Checker
@@ -53,7 +53,7 @@ FOREIGN_S = 600.0
 """How long a transaction that this client is not allowed to decide is left to its own producer and to checks."""
 
 
-class RelayRuntime(Protocol):
+class ShipperRuntime(Protocol):
     """The part of the client's runtime that the outbox shipper uses."""
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:
@@ -77,7 +77,7 @@ class ShipmentStamps:
     def mark(self, message: Outgoing) -> Outgoing:
         """Add the outbox header and the stamp."""
         assert self._identity is not None
-        return self._identity.stamped(relayed(message))
+        return self._identity.stamped(with_outbox_header(message))
 
     def record(self, shipping: Generator[Statement, Rows, bool]) -> Generator[Statement, Rows, bool]:
         """Run the steps of the function `record`. Return False, with no change, if the stamp names another database."""
@@ -100,7 +100,7 @@ class HalfShipper:
         self,
         engine: Engine,
         checker: Checker,
-        halves: RelayRuntime,
+        halves: ShipperRuntime,
         cleaner: MarkerCleaner,
         skipped_until: dict[str, float],
     ) -> None:
@@ -164,7 +164,7 @@ class HalfShipper:
         """Store the rows as one transaction, or as one transaction per row if some node does not support that."""
         messages = [row.outgoing for row in rows_of_shard]
         # A check sees only the first message, so that message must have room for the outbox header.
-        may_combine = len(rows_of_shard) > 1 and is_relayed(relayed(messages[0]))
+        may_combine = len(rows_of_shard) > 1 and has_outbox_header(with_outbox_header(messages[0]))
         cross_shard = await self._cross_shard.prepare(messages, deadline) if may_combine else None
         if cross_shard is not None:
             stored.update((row.number, cross_shard) for row in rows_of_shard)

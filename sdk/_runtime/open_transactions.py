@@ -57,7 +57,7 @@ class OpenTransactions:
         checked_topics: Container[str],
     ) -> None:
         self._expected = expected if settings.transport.identifies_database and not by_status else None
-        self._checked_topics = () if settings.has_relay else checked_topics
+        self._checked_topics = () if settings.has_shipper else checked_topics
         self.policy = Policy.of(settings)
         self._drive = drive
         self._settings = settings

@@ -93,7 +93,7 @@ class Registry(ABC):
             if self.checker.gives_sessions:
                 # A session may span several databases, and its listeners may begin transactions.
                 raise ConfigurationError("Checks need connections, not sessions.", hint="Give checker= the engine.")
-        if settings.has_relay:
+        if settings.has_shipper:
             option = 'fallback="outbox"' if settings.fallback else 'mode="outbox"'
             self._require_checker(option)
             if self.by_status:

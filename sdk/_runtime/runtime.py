@@ -12,7 +12,7 @@ from typing import Protocol, TypeVar
 
 from tallymq._base.callables import wraps_async
 from tallymq._base.mailbox import Mailbox
-from tallymq._base.records import Outgoing, relayed
+from tallymq._base.records import Outgoing, with_outbox_header
 from tallymq._base.settings import SETTLE_S_MIN, Settings
 from tallymq._base.tasks import complete_all
 from tallymq._base.threads import DaemonThreads
@@ -29,8 +29,8 @@ from tallymq._db.tables import probe
 from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import Sender
 from tallymq._outbox.fallback import Outbox
-from tallymq._outbox.relay import Relay
 from tallymq._outbox.rows import probe_outbox
+from tallymq._outbox.shipper import Shipper
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
@@ -108,7 +108,7 @@ class Runtime:
         # instead. So `_mark` adds a header that lets only the marker row decide the half message. The application's
         # check function would see the committed work and answer COMMIT, because it cannot know that the outbox was
         # used.
-        self._mark = relayed if registry.settings.fallback else _unchanged
+        self._mark = with_outbox_header if registry.settings.fallback else _unchanged
         self._cross_shard = CrossShardPreparer(self.engine, self._mark)
         self._executor = DaemonThreads(THREADS, "tallymq-check", left_max=HANGING_MAX)
         # Check functions have their own pool, because a hung database may occupy every thread of `_executor`.
@@ -128,14 +128,14 @@ class Runtime:
         self._reading = DaemonThreads(1, "tallymq-outbox")
         self._reader: Checker | None = None
         self._outbox: Outbox | None = None
-        self._relay: Relay | None = None
-        if source is not None and self._checker is not None and registry.settings.has_relay:
+        self._shipper: Shipper | None = None
+        if source is not None and self._checker is not None and registry.settings.has_shipper:
             self._reader = Checker(source.unpooled, self._reading, keeps_connection=True)
             self._outbox = Outbox(self.engine, self._reader)
             # In outbox mode the shipper is always at work, and no transaction waits for the reader's kept connection,
             # so the shipper uses that connection.
-            shipper = self._reader if registry.settings.mode == "outbox" else self._checker
-            self._relay = Relay(self.engine, shipper, self._outbox, self, self._cleaner)
+            checker = self._reader if registry.settings.mode == "outbox" else self._checker
+            self._shipper = Shipper(self.engine, checker, self._outbox, self, self._cleaner)
         self._sessions: Sessions | None = None
         self._isolation = Isolation()
         self._upkeep = Upkeep(self.cluster)
@@ -151,8 +151,8 @@ class Runtime:
         """Probe the tables and start the background tasks. Raises ConfigurationError if a table is missing."""
         if self._home is not None:
             await self._home.open()
-        if self._relay is not None:
-            self._relay.start()
+        if self._shipper is not None:
+            self._shipper.start()
             self._topics.ensure_soon()
         self._cleaner.start()
         self.open_sessions()
@@ -241,9 +241,9 @@ class Runtime:
         return puller
 
     async def retry_topic(self, topic: str) -> None:
-        """Tell the outbox shipper that a topic which is created on first use exists now. See `Relay.retry_topic`."""
-        if self._relay is not None:
-            self._relay.retry_topic(topic)
+        """Tell the outbox shipper that a topic which is created on first use exists now. See `Shipper.retry_topic`."""
+        if self._shipper is not None:
+            self._shipper.retry_topic(topic)
 
     async def keep_inbox(self, group: str, topic: str) -> None:
         """Start the upkeep of the inbox rows that a receiver writes to the checker's database.
@@ -268,14 +268,14 @@ class Runtime:
             await self._home.admit(own, timeout_s)
 
     @property
-    def is_relay_woken(self) -> bool:
+    def is_shipper_woken(self) -> bool:
         """Whether the outbox shipper will look for new rows without being woken again. Thread-safe."""
-        return self._relay is not None and self._relay.is_woken
+        return self._shipper is not None and self._shipper.is_woken
 
-    def wake_relay(self) -> None:
+    def wake_shipper(self) -> None:
         """Tell the outbox shipper that there may be new outbox rows."""
-        if self._relay is not None:
-            self._relay.wake()
+        if self._shipper is not None:
+            self._shipper.wake()
             self._topics.ensure_soon()
 
     async def prepare_all(
@@ -357,7 +357,7 @@ class Runtime:
         self.cluster.channels.passed("database_commit")
         self._cleaner.commit_soon(handles)
         if not handles:
-            self.wake_relay()
+            self.wake_shipper()
 
     async def rolled_back(self, handles: Sequence[HalfHandle]) -> None:
         """The database certainly did not commit: send the rollbacks. The check resolves any that are lost."""
@@ -368,7 +368,7 @@ class Runtime:
         """The database's outcome is unknown: leave half messages to the check, and outbox rows to the shipper."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         if not handles:
-            self.wake_relay()
+            self.wake_shipper()
 
     def _is_settled(self, streams: int) -> bool:
         """Return whether the client has no work in progress, given its number of listening streams. Thread-safe."""
@@ -376,7 +376,7 @@ class Runtime:
         expected += sum(not each.is_stopped for each in self._pullers)
         consuming = all(consumer.is_settled for consumer in self._started.values())
         consuming = consuming and all(puller.is_settled for puller in self._pullers)
-        if self._relay is not None and not self._relay.is_settled:
+        if self._shipper is not None and not self._shipper.is_settled:
             return False
         is_committing = bool(self.engine.open_ids) or self.engine.claims.has_brief
         return streams >= expected and consuming and not is_committing and self.engine.idle
@@ -398,8 +398,8 @@ class Runtime:
         await asyncio.gather(self._upkeep.close(), *(consumer.close(timeout_s) for consumer in self._started.values()))
         await asyncio.gather(*(puller.close() for puller in self._pullers))
         deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
-        if self._relay is not None:
-            await self._relay.close(deadline)
+        if self._shipper is not None:
+            await self._shipper.close(deadline)
             deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
         await self._topics.close()
         await self.engine.drain(deadline)

@@ -35,7 +35,7 @@ from tallymq._db.guard import Guard, Policy, guard_of, undone
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
 from tallymq._outbox.fallback import Deferred
-from tallymq._outbox.relay import warn_of_unshipped_rows
+from tallymq._outbox.shipper import warn_of_unshipped_rows
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.late_rollback import roll_back_after_close
@@ -304,20 +304,20 @@ def _prepare(work: UnitOfWork, database: Identity | None) -> Flow[None]:
 
 def _defer(work: UnitOfWork, group: str, database: Identity | None) -> Flow[None]:
     if work.expected is not None and work.expected.is_unreachable and database is not None:
-        yield from _require_relay(work, work.expected, group, database)
+        yield from _require_shipper(work, work.expected, group, database)
     yield from _insert(work, database, outbox.defer(group, [numbered(each) for each in work.outgoing]))
     work.delivery_path = DeliveryPath.OUTBOX
 
 
-def _require_relay(work: UnitOfWork, expected: Expected, group: str, database: Identity) -> Flow[None]:
+def _require_shipper(work: UnitOfWork, expected: Expected, group: str, database: Identity) -> Flow[None]:
     """Raise Unavailable if nothing shows that an outbox shipper reads this database's outbox."""
-    if (yield from work.execute(lineage.is_relayed(work.adapter.dialect, group))):
+    if (yield from work.execute(lineage.has_had_shipper(work.adapter.dialect, group))):
         return
     yield EngineCall(lambda runtime: runtime.admit(database, work.timeout_s))
     if expected.is_unreachable:
         raise Unavailable(
-            f"database= (or checker=) cannot be reached, and no relay of group {group} has used this transaction's "
-            "database. Its messages might never be sent, so it cannot commit.",
+            f"database= (or checker=) cannot be reached, and no outbox shipper of group {group} has used this "
+            "transaction's database. Its messages might never be sent, so it cannot commit.",
             hint="Check that database= (or checker=) leads to this database, and try again.",
         )
 
@@ -372,7 +372,7 @@ def committed(work: UnitOfWork) -> Flow[None]:
         call = EngineCall(
             lambda runtime: runtime.committed(handles),
             is_notice=True,
-            is_needed=None if handles else lambda runtime: not runtime.is_relay_woken,
+            is_needed=None if handles else lambda runtime: not runtime.is_shipper_woken,
             can_wait=lambda runtime: len(handles) == 1 and runtime.engine.would_linger(handles[0]),
         )
         yield from _report(work, call)

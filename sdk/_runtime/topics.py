@@ -58,7 +58,7 @@ class DeclaredTopics:
         await self._look_for(topic, deadline)
         # With an outbox, only log a mismatch: the rows have committed already, and an error would also hold up the rows
         # of other topics.
-        self._check(topic, raises=not self._cluster.settings.has_relay)
+        self._check(topic, raises=not self._cluster.settings.has_shipper)
 
     async def ensure_all(self, deadline: float) -> None:
         """Like `ensure`, for every declared topic."""

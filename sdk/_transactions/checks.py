@@ -109,9 +109,9 @@ class Checks:
         records = dict(zip(bits, check.records.records, strict=False))
         # A check of several messages carries only the first message's topic, and a check function cannot know whether
         # the messages went to the outbox instead. So only the marker row decides a half message with the outbox header.
-        relayed = {bit for bit in closed if bit in records and header_of(records[bit], RELAYED_HEADER)}
-        others = {bit: each for bit, each in closed.items() if bit not in relayed}
-        by_marker = await self._by_marker(check, {bit: closed[bit] for bit in relayed}, records)
+        of_outbox = {bit for bit in closed if bit in records and header_of(records[bit], RELAYED_HEADER)}
+        others = {bit: each for bit, each in closed.items() if bit not in of_outbox}
+        by_marker = await self._by_marker(check, {bit: closed[bit] for bit in of_outbox}, records)
         return by_marker | await self._decide(check, others, records)
 
     async def _decide(

@@ -107,7 +107,7 @@ class Home:
         Raises Unavailable if several schemas have an outbox, and `checker=` does not answer in time which it reads.
         """
         loop = asyncio.get_running_loop()
-        needs_answer = self._identity is None and self._settings.has_relay and own.has_other_outboxes
+        needs_answer = self._identity is None and self._settings.has_shipper and own.has_other_outboxes
         deadline = loop.time() + (timeout_s / 2 if needs_answer else self._brief_s(timeout_s))
         is_current = False
         # Look twice, because the first look may have begun before a failover.
@@ -135,7 +135,7 @@ class Home:
         return timeout_s if self._settings.transport.waits_for_probes else min(WAIT_S_MAX, timeout_s / 4)
 
     def _tables(self, identity: Identity) -> str:
-        has_outbox = self._settings.has_relay and identity.outbox_schema
+        has_outbox = self._settings.has_shipper and identity.outbox_schema
         return f"{identity.name} (outbox in {identity.outbox_schema})" if has_outbox else identity.name
 
     def _is_home(self, own: Identity | None) -> bool:

@@ -166,7 +166,7 @@ class Broker:
                 if database is None:
                     self._publish_now(topic, body, options, timeout_s, is_broadcast=is_broadcast)
                     continue
-                if self.client().settings.has_relay:
+                if self.client().settings.has_shipper:
                     self.topics.ensure_for_outbox(topic, is_broadcast=is_broadcast)
                 else:
                     self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)

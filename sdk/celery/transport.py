@@ -125,7 +125,7 @@ class Transport(base.Transport):  # type: ignore[misc]
         """Check the options and the broker. Raises ConfigurationError, Unavailable."""
         self._broker = broker_of(endpoint_of(self.client), options_of(self.client.transport_options))
         # With an outbox, a transaction sends its tasks during an outage too.
-        if os.getpid() == _worker_pid or not self._broker.client().settings.has_relay:
+        if os.getpid() == _worker_pid or not self._broker.client().settings.has_shipper:
             self._broker.ping(self.client.connect_timeout)
         return self
 

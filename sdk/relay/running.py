@@ -61,7 +61,7 @@ async def _start(
 ) -> None:
     # Counting a large backlog is slow, so it has a connection of its own.
     polling, counting = database.checker(), database.checker()
-    intake = Intake(runtime.engine, polling, table, group, runtime.wake_relay)
+    intake = Intake(runtime.engine, polling, table, group, runtime.wake_shipper)
     metrics = Metrics(intake, counting, table, group)
     if listener is not None:
         server = await MetricsServer(metrics.page, metrics.problem).start(listener)

@@ -41,7 +41,7 @@ def transfer_target(eligible: Collection[str], leading: Mapping[str, int], node:
     return least if leading.get(node, 0) - leading.get(least, 0) >= 2 else ""
 
 
-def relay_target(neighbours: Mapping[str, Collection[str]], leading: Mapping[str, int], node: str) -> str:
+def first_in_chain(neighbours: Mapping[str, Collection[str]], leading: Mapping[str, int], node: str) -> str:
     """Return the first node on a shortest chain of transfers from `node` to one that leads two shards fewer, or "".
 
     `neighbours` has, for each node, the voters of the shards that it leads. Each node within the chain leads one shard
@@ -104,14 +104,14 @@ class LeaderBalancer:
         nodes = (stable & staying).difference(self._node_cooldowns, self._cluster.layout.drained)
         await self._transfer_surplus(nodes)
         if not self._cluster.is_fully_replicated:
-            await self._relay_surplus(nodes.difference(self._node_cooldowns))
+            await self._pass_surplus_on(nodes.difference(self._node_cooldowns))
 
     def _balanced_shards(self) -> list[Shard]:
         """Return the shards that may have queues. The metadata shard keeps those that it got under full replication."""
         cluster = self._cluster
         return [*cluster.shards.values()] if cluster.initial_replication_factor == VOTERS_MAX else cluster.data_shards()
 
-    async def _relay_surplus(self, nodes: frozenset[str]) -> None:
+    async def _pass_surplus_on(self, nodes: frozenset[str]) -> None:
         """Pass one leadership towards a node that leads too few, but has no replica of the shards led here."""
         cluster, shards = self._cluster, self._balanced_shards()
         leading = Counter(shard.leader for shard in shards)
@@ -123,7 +123,7 @@ class LeaderBalancer:
             await asyncio.sleep(0)
             voters = members_of(cluster, cluster.layout, places, shard.number).voters
             neighbours.setdefault(shard.leader, set()).update(voters & nodes)
-        to_node = relay_target(neighbours, leading, cluster.node)
+        to_node = first_in_chain(neighbours, leading, cluster.node)
         for shard in shards:
             may_move = shard.is_leader and shard.number not in self._shard_cooldowns
             if may_move and to_node in shard.voters and to_node in self._eligible(shard, nodes):

@@ -31,7 +31,7 @@ class Guard:
         self._needs_tls = settings.server_certificate is not None
         self._needs_certificate = settings.client_certificate_required
         self._secret = secret.encode()
-        # Until the operator sets one of these, whatever relays the metrics port must not relay the API too.
+        # Until the operator sets one of these, a proxy for the metrics port must not expose the API too.
         self._is_local_only = settings.listen_http is None and not settings.http_hosts
         own = [settings.listen_http, settings.listen, settings.advertise]
         own += [member.client for member in settings.members if member.node == settings.node]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tallymq import Decision, DeliveryPath, HalfMessage, Message, Tally
-from tallymq._base.records import HEADERS_MAX, outgoing, relayed
+from tallymq._base.records import HEADERS_MAX, outgoing, with_outbox_header
 from tallymq._outbox import halves
 from tallymq.proto import admin_pb2
 from tests.support.nodes import Cluster
@@ -107,5 +107,5 @@ def test_an_unacknowledged_half_message_resent_by_the_outbox_is_visible_once(
 
 def test_a_message_at_the_header_limit_is_shipped_unchanged() -> None:
     full = outgoing("t", b"", headers={f"name-{number}": "" for number in range(HEADERS_MAX)})
-    assert relayed(full) == full
-    assert relayed(outgoing("t", b"")) != outgoing("t", b"")
+    assert with_outbox_header(full) == full
+    assert with_outbox_header(outgoing("t", b"")) != outgoing("t", b"")

@@ -10,7 +10,7 @@ from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, DeliveryPath, Tally
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._outbox import halves, leases, relay
+from tallymq._outbox import halves, leases, shipper
 from tallymq._outbox import rows as outbox
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
@@ -87,15 +87,15 @@ def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, path, monke
     """No client polls by itself here, so every row is found through a wake-up or by a lingering relay."""
     # On any other topic, the next client's row may pass a half message whose decision is still on its way.
     topic = cluster.create_topic("both-modes", order="key").name
-    monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S * 10)
-    monkeypatch.setattr(relay, "LINGER_S", 0.02)
+    monkeypatch.setattr(shipper, "PAUSE_S", FOR_EVER_S * 10)
+    monkeypatch.setattr(shipper, "LINGER_S", 0.02)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(outbox_client(cluster, path)) for _ in range(2)]
         seen = stack.enter_context(Seen(cluster, topic))
         for number in range(40):
             spend(clients[number % 2], path, topic, ["k", number], "k")
             seen.wait(number + 1 if number % 5 == 4 else 0)
-        monkeypatch.setattr(relay, "PAUSE_S", 0.05)
+        monkeypatch.setattr(shipper, "PAUSE_S", 0.05)
         clients.append(stack.enter_context(outbox_client(cluster, path, mode="half", fallback="outbox")))
         for number in range(40, 70):
             spend(clients[number % 3], path, topic, ["k", number], "k")
@@ -129,12 +129,12 @@ def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
 
 
 def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(place, path, caplog, monkeypatch):
-    monkeypatch.setattr(relay, "STORE_S", 0.1)
+    monkeypatch.setattr(shipper, "STORE_S", 0.1)
     with place.unreachable(), outbox_client(place, path) as tally:
         spend(tally, path, "transfers", 1, "k")
     assert "Messages of producer group bank wait in tallymq_outbox" in caplog.text
     caplog.clear()
-    monkeypatch.setattr(relay, "STORE_S", WAIT_S)
+    monkeypatch.setattr(shipper, "STORE_S", WAIT_S)
     with outbox_client(place, path) as tally:
         spend(tally, path, "transfers", 2, "k")
     assert (shipped_bodies(place), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
@@ -145,7 +145,7 @@ def test_a_commit_while_close_ships_is_reported(place, path, caplog, freeze):
     with outbox_client(place, path) as tally, ThreadPoolExecutor(1) as thread:
         spend(tally, path, "transfers", 1, "k")
         assert frozen.wait(WAIT_S)
-        shipper = tally._host.runtime()._relay
+        shipper = tally._host.runtime()._shipper
         closing = thread.submit(tally.close)
         wait_for("the start of the drain", lambda: not (shipper._linger_s or shipper._has_written))
         spend(tally, path, "transfers", 2, "k")
@@ -189,7 +189,7 @@ def test_wrong_settings_are_rejected(options, error):
 
 
 def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(place, path, monkeypatch, caplog):
-    monkeypatch.setattr(relay, "PAUSE_S", FOR_EVER_S)
+    monkeypatch.setattr(shipper, "PAUSE_S", FOR_EVER_S)
     caplog.set_level("INFO", "tallymq")
 
     def attempts_after_a_commit():

@@ -14,10 +14,10 @@ from tallymq import AsyncTally, DeliveryPath, Tally, Unavailable
 from tallymq._base.records import outgoing
 from tallymq._db import steps
 from tallymq._db.drivers.aiosqlite import AiosqliteAdapter
-from tallymq._outbox import relay as _relay
 from tallymq._outbox import rows as outbox
+from tallymq._outbox import shipper
 from tallymq._outbox.fallback import Deferred
-from tallymq._outbox.relay import Relay
+from tallymq._outbox.shipper import Shipper
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.support.ports import free_port
@@ -67,15 +67,15 @@ def leader_port(request: pytest.FixtureRequest) -> Iterator[int]:
 @pytest.fixture
 def looks(monkeypatch: pytest.MonkeyPatch) -> list[None]:
     """Records each time that a relay probes whether the service is back."""
-    look, done = Relay._learn_leaders, []
+    look, done = Shipper._learn_leaders, []
 
-    async def look_and_note(self: Relay) -> frozenset[str]:
+    async def look_and_note(self: Shipper) -> frozenset[str]:
         try:
             return await look(self)
         finally:
             done.append(None)
 
-    monkeypatch.setattr(Relay, "_learn_leaders", look_and_note)
+    monkeypatch.setattr(Shipper, "_learn_leaders", look_and_note)
     return done
 
 
@@ -160,7 +160,7 @@ def test_a_closing_client_releases_the_relay_lock(bank: Bank, monkeypatch: pytes
     async def ship_for_ever(*_: object) -> bool:
         return await asyncio.get_running_loop().create_future()
 
-    monkeypatch.setattr(Relay, "_ship", ship_for_ever)
+    monkeypatch.setattr(Shipper, "_ship", ship_for_ever)
     options = {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox"}
     until_ms = "SELECT until_ms FROM tallymq_relay"
     with Broker() as place, Tally(place.url, **options) as tally:
@@ -183,7 +183,7 @@ async def test_polling_backs_off_while_the_outbox_is_empty(bank: Bank, waits: bo
     options = {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox"}
     with Broker() as place:
         async with AsyncTally(place.url, **options) as tally:
-            relay = runtime_of(tally)._relay
+            relay = runtime_of(tally)._shipper
             assert relay is not None
             assert relay._task is not None
             relay._task.cancel()
@@ -202,7 +202,7 @@ async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
 ) -> None:
     """This also holds if the reply to COMMIT is lost."""
     for name in ("PAUSE_S", "IDLE_S_MAX"):
-        monkeypatch.setattr(_relay, name, 100 * WAIT_S)
+        monkeypatch.setattr(shipper, name, 100 * WAIT_S)
 
     commit = AiosqliteAdapter.commit
 
@@ -219,7 +219,7 @@ async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
     with Broker() as place:
         place.create_topic("t", 1)
         async with AsyncTally(place.url, **options) as tally:
-            relay = runtime_of(tally)._relay
+            relay = runtime_of(tally)._shipper
             assert relay is not None
             await until(lambda: relay._idle_s, "a look")
             monkeypatch.setattr(outbox, "is_waiting", is_waiting)

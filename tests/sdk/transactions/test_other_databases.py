@@ -132,7 +132,7 @@ def test_while_the_checker_fails_rows_enter_only_an_outbox_that_a_relay_has_used
         raise ConnectionRefusedError
 
     with Tally(cluster.url, group=topic, checker=refuse, mode="outbox") as astray:
-        with pytest.raises(Unavailable, match="no relay of group"):
+        with pytest.raises(Unavailable, match="no outbox shipper of group"):
             transfer(astray, books, topic)
         with Tally(cluster.url, group=topic, checker=books.url(), mode="outbox") as relaying:
             transfer(relaying, books, topic)

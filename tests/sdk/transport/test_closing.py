@@ -9,7 +9,7 @@ from grpclib.exceptions import StreamTerminatedError
 from grpclib.utils import Wrapper
 
 from tallymq._base import tasks
-from tallymq._outbox.relay import Relay
+from tallymq._outbox.shipper import Shipper
 from tallymq._transactions.markers import MarkerCleaner
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.nodes import PerNode
@@ -51,7 +51,7 @@ def retrying(monkeypatch):
 
 async def test_the_outbox_relay_is_cancelled_until_it_ends(retrying):
     checker = SimpleNamespace(run=lambda _steps: asyncio.sleep(0))
-    relay = Relay(SimpleNamespace(settings=SimpleNamespace(mode="")), checker, None, None, None)
+    relay = Shipper(SimpleNamespace(settings=SimpleNamespace(mode="")), checker, None, None, None)
     relay.step, started = retrying
     relay.start()
     async with asyncio.timeout(DEADLINE_S):

@@ -7,7 +7,7 @@ import pytest
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import relay_pb2
-from tallymq.service.controllers.balancing import relay_target
+from tallymq.service.controllers.balancing import first_in_chain
 from tallymq.service.controllers.placement import joined_members
 from tallymq.service.core.shares.time_slices import answer_of
 from tallymq.txn.queries import lookup
@@ -120,6 +120,6 @@ async def test_nodes_are_drained_only_while_the_others_have_a_quorum(five):
 
 def test_leadership_is_relayed_only_along_a_chain_that_ends_at_an_underused_node():
     neighbours = {"a": "bc", "b": "a", "c": "d", "d": "e"}
-    assert relay_target(neighbours, {"a": 3, "b": 2, "c": 2, "d": 2, "e": 1}, "a") == "c"
-    assert relay_target(neighbours, {"a": 3, "b": 2, "c": 2, "d": 2, "e": 2}, "a") == ""
-    assert relay_target(neighbours, {"a": 3, "b": 2, "c": 2, "d": 3, "e": 1}, "a") == "", "d moves first"
+    assert first_in_chain(neighbours, {"a": 3, "b": 2, "c": 2, "d": 2, "e": 1}, "a") == "c"
+    assert first_in_chain(neighbours, {"a": 3, "b": 2, "c": 2, "d": 2, "e": 2}, "a") == ""
+    assert first_in_chain(neighbours, {"a": 3, "b": 2, "c": 2, "d": 3, "e": 1}, "a") == "", "d moves first"

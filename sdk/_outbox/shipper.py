@@ -25,7 +25,7 @@ from tallymq._db.reach import Reach
 from tallymq._db.tables import is_refusal
 from tallymq._outbox import leases, reading, rows
 from tallymq._outbox.fallback import Outbox, holding_topics, may_hold_keys, refresh_order
-from tallymq._outbox.halves import SKIP_S, HalfShipper, RelayRuntime
+from tallymq._outbox.halves import SKIP_S, HalfShipper, ShipperRuntime
 from tallymq._outbox.leases import Round
 from tallymq._outbox.pacing import Pacing
 from tallymq._outbox.rows import Row
@@ -74,11 +74,11 @@ def warn_of_unshipped_rows(group: str) -> None:
     )
 
 
-class Relay:
+class Shipper:
     """The outbox shipper of one client. Runs on the engine's loop."""
 
     def __init__(
-        self, engine: Engine, checker: Checker, outbox: Outbox, halves: RelayRuntime, cleaner: MarkerCleaner
+        self, engine: Engine, checker: Checker, outbox: Outbox, halves: ShipperRuntime, cleaner: MarkerCleaner
     ) -> None:
         self._engine = engine
         self._checker = checker
