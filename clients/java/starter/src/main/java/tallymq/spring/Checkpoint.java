@@ -3,15 +3,17 @@ package tallymq.spring;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Savepoint;
+import java.util.ArrayList;
 import java.util.List;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
+import org.springframework.transaction.support.TransactionSynchronizationUtils;
 import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
 
-/** A savepoint that also takes back entities and publishes. Spring's own savepoints do not work under Hibernate. */
+/** A savepoint that also takes back entities, publishes and callbacks. Spring's own do not work under Hibernate. */
 final class Checkpoint {
     private final PlatformTransactionManager manager;
     private final TransactionStatus status;
@@ -32,25 +34,38 @@ final class Checkpoint {
         if (Managers.isJpa(manager)) {
             status.flush();
         }
+        MyBatis.flush();
         savepoint = connection.setSavepoint();
         restoreDerivations = transaction.saveDerivations();
         callbacks = TransactionSynchronizationManager.getSynchronizations();
         callbacks.forEach(callback -> callback.savepoint(savepoint));
     }
 
-    /** Throws a TallyException if only a whole rollback can undo the work. Spring cannot remove a callback. */
+    /** Throws a TallyException if only a whole rollback can undo the work. */
     void restore() throws SQLException {
         if (status.isRollbackOnly()) {
             throw new TallyException("The transaction is marked rollback-only, as by a failed @Transactional method.");
         }
-        if (!TransactionSynchronizationManager.getSynchronizations().equals(callbacks)) {
-            throw new TallyException("The transaction has a new callback, as from a transactional event or MyBatis.");
-        }
+        // For newer callbacks, such as transactional events, this is the rollback of their whole transaction.
+        List<TransactionSynchronization> newer = removeNewerCallbacks();
+        newer.forEach(TransactionSynchronization::beforeCompletion);
         callbacks.forEach(callback -> callback.savepointRollback(savepoint));
         connection.rollback(savepoint);
         restoreDerivations.run();
         if (Managers.isJpa(manager)) {
             Jpa.current(manager).orElseThrow().clear();
         }
+        MyBatis.clear();
+        TransactionSynchronizationUtils.invokeAfterCompletion(newer, TransactionSynchronization.STATUS_ROLLED_BACK);
+    }
+
+    /** Spring can only remove all callbacks, so the older ones are registered again. */
+    private List<TransactionSynchronization> removeNewerCallbacks() {
+        var newer = new ArrayList<>(TransactionSynchronizationManager.getSynchronizations());
+        newer.removeAll(callbacks);
+        TransactionSynchronizationManager.clearSynchronization();
+        TransactionSynchronizationManager.initSynchronization();
+        callbacks.forEach(TransactionSynchronizationManager::registerSynchronization);
+        return newer;
     }
 }

@@ -25,7 +25,8 @@ record ListenerMethod(
         Listener.Options options,
         TransactionDefinition definition,
         boolean isTransactional,
-        boolean allowsNewTransactions) {
+        boolean allowsNewTransactions,
+        boolean keepsFailedTries) {
     /** Not a synchronization, because Spring suspends those before it begins another transaction. */
     private static final ThreadLocal<ListenerMethod> RUNNING = new ThreadLocal<>();
 
@@ -49,7 +50,11 @@ record ListenerMethod(
         TransactionSynchronizationManager.registerSynchronization(new Committing());
         RUNNING.set(this);
         try {
-            Tries.run(method, () -> call(arguments));
+            if (keepsFailedTries) {
+                call(arguments);
+            } else {
+                Tries.run(method, () -> call(arguments));
+            }
         } finally {
             RUNNING.remove();
         }

@@ -84,7 +84,8 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
                 options(annotation, definition),
                 definition,
                 annotation.transactional(),
-                annotation.allowNewTransactions());
+                annotation.allowNewTransactions(),
+                annotation.keepFailedTries());
     }
 
     private void requireReadable(Method method, Type parameter) {

@@ -49,6 +49,12 @@ public @interface TallyListener {
     boolean allowNewTransactions() default false;
 
     /**
+     * Whether the writes and events of failed tries stay when an aspect such as {@code @Retryable} repeats the method.
+     * They must then be safe to repeat, as a log of the tries is.
+     */
+    boolean keepFailedTries() default false;
+
+    /**
      * With false, the method runs without a transaction and without an inbox row, as suits mail and caches. It holds no
      * connection, and gets each message at least once. A {@code @Transactional} then has its usual meaning.
      */

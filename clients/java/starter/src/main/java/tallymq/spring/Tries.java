@@ -160,7 +160,7 @@ final class Tries {
     private void undo(Checkpoint start, Throwable failure) {
         try {
             start.restore();
-        } catch (SQLException | TallyException obstacle) {
+        } catch (SQLException | RuntimeException obstacle) {
             refusal = failure;
             String event =
                     name() + " is repeated by an aspect, but a failed try cannot be undone, so the attempt fails";

@@ -8,10 +8,19 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import org.aopalliance.intercept.MethodInterceptor;
+import org.apache.ibatis.annotations.Insert;
+import org.apache.ibatis.annotations.Select;
+import org.apache.ibatis.mapping.Environment;
+import org.apache.ibatis.session.Configuration;
+import org.apache.ibatis.session.ExecutorType;
+import org.apache.ibatis.session.SqlSessionFactoryBuilder;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.EnumSource;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.mybatis.spring.SqlSessionTemplate;
+import org.mybatis.spring.transaction.SpringManagedTransactionFactory;
 import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.aop.framework.ProxyFactory;
 import org.springframework.beans.factory.ObjectProvider;
@@ -19,6 +28,8 @@ import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import programs.Note;
 import programs.Services;
 import tallymq.Delivery;
@@ -102,7 +113,7 @@ class AspectTest {
         try (App started = app.start(
                 Retries.class, Flaky.class, ListenerTest.Calls.class, Situations.Scopes.class, App.Collector.class)) {
             var calls = app.context.getBean(ListenerTest.Calls.class).seen;
-            for (String expected : List.of("plain1", "sql1", "callback2", "marked2")) {
+            for (String expected : List.of("plain1", "sql1", "callback1", "marked2")) {
                 String how = expected.substring(0, expected.length() - 1);
                 app.send(app.message(how).withTag("work"));
                 assertThat(App.take(calls)).isEqualTo(expected);
@@ -119,7 +130,6 @@ class AspectTest {
                     .hasSize(jpa ? 8 : 4)
                     .doesNotHaveDuplicates();
         }
-        assertThat(logs.has("cannot be undone", "new callback")).isTrue();
         assertThat(logs.has("cannot be undone", "rollback-only")).isTrue();
     }
 
@@ -159,7 +169,6 @@ class AspectTest {
     @Test
     void onlyTheFailedTriesOfARepeatedCallAreRolledBack() throws Exception {
         try (App app = new App().start(FanOut.class, Noting.class, ListenerTest.Calls.class)) {
-            app.db.execute("CREATE TABLE IF NOT EXISTS word (label VARCHAR(10))");
             assertThat(wordsAfter(app, "a b b")).containsExactly("a", "b", "b");
             assertThat(logs.has("has succeeded", "the same arguments")).isTrue();
             // The first note is rolled back with the first try, because only the second shows a repeat.
@@ -171,8 +180,79 @@ class AspectTest {
         }
     }
 
+    interface Words {
+        @Insert("INSERT INTO word VALUES (#{label})")
+        void add(String label);
+
+        @Select("SELECT COUNT(*) FROM word WHERE label = #{label}")
+        int count(String label);
+    }
+
+    /** Writes each word once, and fails its first try. */
+    static class Mapping extends Noting {
+        private final Set<String> tried = ConcurrentHashMap.newKeySet();
+
+        @Autowired
+        Words words;
+
+        @Override
+        public void receive(String word) {
+            if (words.count(word) == 0) {
+                words.add(word);
+            }
+            words.add("+");
+            TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                @Override
+                public void afterCompletion(int status) {
+                    calls.seen.add(word + (status == STATUS_COMMITTED ? " committed" : " rolled back"));
+                }
+            });
+            if (word.equals("read")) {
+                words.count(word); // The session now caches that the row exists.
+            }
+            if (tried.add(word)) {
+                throw new IllegalStateException("the mail server is busy");
+            }
+        }
+    }
+
+    @ParameterizedTest
+    @EnumSource(names = {"SIMPLE", "BATCH"})
+    void aFailedTryLeavesNothingInMyBatisAndItsCallbacksSeeARollback(ExecutorType executor) throws Exception {
+        var app = new App("tallymq.listener.max-attempts=1");
+        var settings = new Configuration(
+                new Environment("test", new SpringManagedTransactionFactory(), app.db.getDataSource()));
+        settings.addMapper(Words.class);
+        var sessions = new SqlSessionTemplate(new SqlSessionFactoryBuilder().build(settings), executor);
+        app.context.registerBean(Words.class, () -> sessions.getMapper(Words.class));
+        try (App started = app.start(FanOut.class, Mapping.class, ListenerTest.Calls.class)) {
+            assertThat(wordsAfter(app, "a a")).containsExactlyInAnyOrder("a", "+");
+            var calls = app.context.getBean(ListenerTest.Calls.class).seen;
+            assertThat(List.of(App.take(calls), App.take(calls))).containsExactly("a rolled back", "a committed");
+            // The session of the first call is older than the failed try, which ends with a write or a read.
+            assertThat(wordsAfter(app, "a b b")).containsExactlyInAnyOrder("a", "b", "+", "+");
+            assertThat(wordsAfter(app, "a read read")).containsExactlyInAnyOrder("a", "read", "+", "+");
+        }
+    }
+
+    static class Keeping extends Noting {
+        @Override
+        @TallyListener(topic = "${topic}", keepFailedTries = true)
+        public void receive(String word) {
+            super.receive(word);
+        }
+    }
+
+    @Test
+    void aListenerCanKeepItsFailedTries() throws Exception {
+        try (App app = new App().start(FanOut.class, Keeping.class, ListenerTest.Calls.class)) {
+            assertThat(wordsAfter(app, "fail fail")).containsExactly("fail", "fail", "noted", "noted");
+        }
+    }
+
     private static List<String> wordsAfter(App app, String body) throws Exception {
         String query = "SELECT label FROM word ORDER BY label";
+        app.db.execute("CREATE TABLE IF NOT EXISTS word (label VARCHAR(10))");
         app.db.update("DELETE FROM word");
         app.send(app.message(body));
         App.await("the commit", () -> !app.db.queryForList(query).isEmpty());
