@@ -199,7 +199,10 @@ public record Sql(Connection connection, boolean isPostgres) {
                 parameters);
     }
 
-    /** Without the hint, MySQL may scan a small table and wait for the rows of open transactions. */
+    /**
+     * Without the hint, MySQL may scan a small table and wait for the rows of open transactions. The condition must
+     * also test a column outside the key, or else MariaDB scans despite the hint.
+     */
     void deleteByKey(String table, String condition, Object... parameters) throws SQLException {
         String start =
                 isPostgres ? "DELETE FROM " + table : "DELETE gone FROM " + table + " AS gone FORCE INDEX (PRIMARY)";
