@@ -20,7 +20,7 @@
       <artifactId>jspecify</artifactId>
       <version>1.0.1</version>
     </dependency>
-    <!-- Used under the starter, if the application has it. -->
+    <!-- Used under the starter during a shutdown, if the application has it. -->
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-api</artifactId>

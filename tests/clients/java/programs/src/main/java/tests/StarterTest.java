@@ -4,31 +4,29 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
-import ch.qos.logback.classic.LoggerContext;
-import ch.qos.logback.core.Appender;
 import io.micrometer.observation.ObservationRegistry;
 import io.micrometer.observation.transport.ReceiverContext;
 import io.micrometer.observation.transport.SenderContext;
+import java.io.ByteArrayOutputStream;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.Socket;
-import java.net.URL;
-import java.net.URLClassLoader;
 import java.time.Duration;
 import java.time.Instant;
-import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.Callable;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.function.Consumer;
+import java.util.logging.LogManager;
 import java.util.logging.Logger;
-import java.util.stream.Stream;
+import java.util.logging.SimpleFormatter;
+import java.util.logging.StreamHandler;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.junit.jupiter.params.provider.ValueSource;
-import org.slf4j.LoggerFactory;
+import org.slf4j.bridge.SLF4JBridgeHandler;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.r2dbc.connection.R2dbcTransactionManager;
@@ -73,20 +71,20 @@ class StarterTest {
     }
 
     @Test
-    void withoutTheStarterTheJdksHandlersGetTheLogDespiteSlf4j() throws Exception {
-        URL[] jars = Stream.of(Problems.class, LoggerFactory.class, LoggerContext.class, Appender.class)
-                .map(type -> type.getProtectionDomain().getCodeSource().getLocation())
-                .toArray(URL[]::new);
-        var lines = new ArrayList<String>();
+    void theJdksHandlersGetTheLogAndSlf4jGetsEachLineOnceEvenInAShutdown() {
+        var handled = new ByteArrayOutputStream();
+        var handler = new StreamHandler(handled, new SimpleFormatter());
         Logger jdks = Logger.getLogger("tallymq");
-        jdks.setFilter(line -> lines.add(line.getMessage()));
-        try (var loader = new URLClassLoader(jars, ClassLoader.getPlatformClassLoader())) {
-            var log = (System.Logger) loader.loadClass(Problems.class.getName()).getField("LOG").get(null);
-            log.log(System.Logger.Level.WARNING, "a warning");
+        try (var logs = new Logs()) {
+            jdks.addHandler(handler);
+            Problems.LOG.log(System.Logger.Level.ERROR, "while running");
+            LogManager.getLogManager().reset(); // As the JDK's shutdown hook does.
+            Problems.LOG.log(System.Logger.Level.ERROR, "while {0}", "stopping");
+            assertThat(logs.errors()).containsOnlyOnce("while running", "while stopping");
         } finally {
-            jdks.setFilter(null);
+            SLF4JBridgeHandler.install();
         }
-        assertThat(lines).containsExactly("a warning");
+        assertThat(handled.toString(UTF_8)).containsOnlyOnce("while running");
     }
 
     @Test

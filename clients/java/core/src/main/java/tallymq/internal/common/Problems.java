@@ -9,7 +9,7 @@ import tallymq.TallyException;
 
 /** The current failures of background work, by activity. Each is logged at most once a minute. */
 public final class Problems {
-    public static final System.Logger LOG = Slf4jLogger.orJdks("tallymq");
+    public static final System.Logger LOG = FallbackLogger.of("tallymq");
 
     private final Map<String, String> current = new ConcurrentHashMap<>();
     private final Map<String, Deadline> quietUntil = new ConcurrentHashMap<>();
