@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { Broker } from "./broker/broker.js";
-import { declareTopic } from "./broker/topics.js";
+import { declareTopic, requireOrder } from "./broker/topics.js";
 import type { Outgoing } from "./common/encoding.js";
 import type { Problems } from "./common/problems.js";
 import type { Settings, Subscription } from "./common/settings.js";
@@ -66,6 +66,7 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
     // Any call shows a wrong address, certificate or token. A sender through the relay can start without a broker.
     if (this.settings.mode === "half") await this.#broker.call("ListTopics", { limit: 1 });
     for (const topic of this.settings.topics) await declareTopic(this.#broker, topic);
+    for (const { topic, order } of subscriptions) if (order) await requireOrder(this.#broker, topic, order);
     for (const subscription of subscriptions) await this.#consumerOf(subscription).verify();
   }
 

@@ -1,6 +1,14 @@
-import { encode } from "./common/encoding.js";
+import { encode, type Outgoing } from "./common/encoding.js";
 import { Problems } from "./common/problems.js";
-import { check, checkRange, type Settings, type Subscription, settingsOf, subscriptionOf } from "./common/settings.js";
+import {
+  check,
+  checkRange,
+  orderOf,
+  type Settings,
+  type Subscription,
+  settingsOf,
+  subscriptionOf,
+} from "./common/settings.js";
 import { within } from "./common/time.js";
 import { BrokerEngine, type Engine } from "./engine.js";
 import { TallyError } from "./errors.js";
@@ -87,7 +95,7 @@ export class Tally<Tx = unknown> {
       await doomWithoutAnchor(new Session((statement) => this.settings.database.query(tx, statement), false));
       throw this.notRunning();
     }
-    await this.engine.publisher.publish(tx, () => encode(topic, payload, options), options.signal);
+    await this.engine.publisher.publish(tx, () => this.encode(topic, payload, options), options.signal);
   }
 
   /**
@@ -101,7 +109,7 @@ export class Tally<Tx = unknown> {
     payload: Exactly<Payload> | Uint8Array,
     options: PublishOptions = {},
   ): Promise<string> {
-    return this.started().send(encode(topic, payload, options), options.signal);
+    return this.started().send(this.encode(topic, payload, options), options.signal);
   }
 
   /**
@@ -146,6 +154,17 @@ export class Tally<Tx = unknown> {
     checkRange("timeoutMs", timeoutMs, 0, 2 ** 30);
     this.closing ??= this.shutDown(timeoutMs);
     await this.closing;
+  }
+
+  /** Refuses a missing key as the broker would, which the modes `test` and `relay` do not ask. */
+  private encode(topic: string | Topic, payload: unknown, options: PublishOptions): Outgoing {
+    const message = encode(topic, payload, options);
+    const declared = this.settings.topics.find(({ name }) => name === message.topic);
+    if (!message.key && orderOf(declared ?? topic) === "key") {
+      const text = `The topic ${message.topic} is ordered by key, so a message needs the option \`key\`.`;
+      throw new TallyError(text, { code: "KEY_MISSING" });
+    }
+    return message;
   }
 
   private async open(): Promise<void> {

@@ -92,9 +92,9 @@ export interface HandleOptions {
   leaseMs?: number;
 }
 
-/** `console`, pino, winston and NestJS's `Logger` fit. The second argument is what a handler has thrown. */
+/** The second argument is what a handler has thrown. `console` and NestJS's `Logger` print it; pino needs a wrapper. */
 export interface Logger {
-  warn(message: string): void;
+  warn(message: string, error?: unknown): void;
   error(message: string, error?: unknown): void;
 }
 

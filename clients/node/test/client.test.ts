@@ -54,6 +54,10 @@ test("a wrong setting is named", async (t) => {
   assert.throws(() => tally.handle("missing", () => {}), /has a handler for missing/);
   await assert.rejects(tally.start(), { code: "UNKNOWN_TOPIC" });
   assert.equal(tally.health().healthy, false);
+  const undeclared = new Tally({ service: name, nodes: NODES, database: stack.adapter });
+  t.after(() => undeclared.close());
+  undeclared.handle({ name, order: "none" }, () => {});
+  await assert.rejects(undeclared.start(), /another order/);
 });
 
 test("missing tables stop the start, migrations run at once, and another database is refused", async (t) => {
@@ -106,6 +110,7 @@ test("RetryLater and a caught failure of a publish each use an attempt", async (
   });
   assert.deepEqual(await service.rows(), ["attempt 3"]);
   assert.match(service.logs.join(), /^[^,]*, attempt 2: .*UNKNOWN_TOPIC/);
+  assert.match(String((service.logged[0] as Error).stack), /UNKNOWN_TOPIC.*\n +at /s);
 });
 
 test("an outage of the broker shows in the health state, and uses no attempt", async (t) => {
@@ -233,7 +238,12 @@ test("the test mode shows what has committed, and runs handlers in transactions"
     await service.publish(tx, `${payload} reply`);
     if (payload === "bad") throw new RangeError();
   });
-  await tally.send(topic, "plain");
+  await tally.send(topic, "plain", { key: "k" });
+  await assert.rejects(tally.send({ name: "undeclared", order: "key" }, "keyless"), { code: "KEY_MISSING" });
+  await assert.rejects(
+    service.transaction((tx) => tally.publish(tx, topic.name, "keyless")),
+    { code: "KEY_MISSING" },
+  );
   await tally.testing().deliver(topic, "good");
   await assert.rejects(tally.testing().deliver(topic, "bad"), RangeError);
   await assert.rejects(service.publish(service.stack.pool, "pool"), /needs an open transaction/);

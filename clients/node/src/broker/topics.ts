@@ -3,17 +3,23 @@ import { TallyError } from "../errors.js";
 import type { Topic } from "../types.js";
 import type { Broker } from "./broker.js";
 
+const ORDERS = { key: "TOPIC_ORDER_KEY", none: "TOPIC_ORDER_NONE" } as const;
+
 /** Creates a topic if it is missing. Looking first needs no right to create topics. */
-export async function declareTopic(broker: Broker, { name, order, queues, retentionMs }: Topic): Promise<void> {
-  const wanted = order === "key" ? "TOPIC_ORDER_KEY" : "TOPIC_ORDER_NONE";
-  let found = await broker.call("GetTopic", { name }).catch(ignoring("UNKNOWN_TOPIC"));
+export async function declareTopic(broker: Broker, { name, order = "none", queues, retentionMs }: Topic) {
+  const found = await broker.call("GetTopic", { name }).catch(ignoring("UNKNOWN_TOPIC"));
   if (!found) {
-    const request = { name, queueCount: queues, settings: { order: wanted, retentionMs } } as const;
+    const request = { name, queueCount: queues, settings: { order: ORDERS[order], retentionMs } };
     await broker.call("CreateTopic", request).catch(ignoring("TOPIC_EXISTS"));
-    found = await broker.call("GetTopic", { name });
   }
-  const actual = found.topic?.settings?.order ?? "TOPIC_ORDER_NONE";
-  check(actual === wanted, `The topic ${name} exists with another order than the declared one.`);
+  await requireOrder(broker, name, order);
+}
+
+/** Fails unless the topic exists with this order. */
+export async function requireOrder(broker: Broker, name: string, order: keyof typeof ORDERS): Promise<void> {
+  const { topic } = await broker.call("GetTopic", { name });
+  const actual = topic?.settings?.order ?? ORDERS.none;
+  check(actual === ORDERS[order], `The topic ${name} exists with another order than "${order}".`);
 }
 
 function ignoring(code: string): (error: unknown) => undefined {

@@ -56,6 +56,7 @@ export function subscriptionOf<Tx>(
   check(typeof handler === "function", "The handler must be a function.");
   return {
     topic: nameOf(topic),
+    order: orderOf(topic),
     parse: typeof topic === "string" ? undefined : topic.parse,
     handler,
     group: checkName("`group`", group),
@@ -66,6 +67,10 @@ export function subscriptionOf<Tx>(
 
 export function nameOf(topic: string | Topic): string {
   return checkName("A topic's name", typeof topic === "string" ? topic : topic?.name);
+}
+
+export function orderOf(topic: string | Topic): Topic["order"] {
+  return typeof topic === "string" ? undefined : topic.order;
 }
 
 export function check(isValid: boolean, complaint: string): asserts isValid {

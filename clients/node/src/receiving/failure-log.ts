@@ -26,7 +26,8 @@ export class FailureLog {
       const text = `${subject} becomes a dead letter of group ${this.group} after attempt ${attempt}${note}`;
       this.problems.log("error", `${text}: ${describe(error)}`, withoutParameters(error));
     } else if (isFinal || !(error instanceof RetryLater)) {
-      this.problems.log("warn", `${subject} has failed in group ${this.group}, attempt ${attempt}: ${describe(error)}`);
+      const text = `${subject} has failed in group ${this.group}, attempt ${attempt}`;
+      this.problems.log("warn", `${text}: ${describe(error)}`, withoutParameters(error));
     }
   }
 
