@@ -60,7 +60,7 @@ def forgotten(rest: bytes) -> int:
 def forget(draft: Draft, rest: bytes) -> None:
     """Remove the index entries of a timer that `forget_at` set. `rest` is the timer's target."""
     frame = rest[keys.MESSAGE_FRAME]
-    first_position = keys.position_in_frame(rest)
+    first_position = keys.position_in_frame(rest[: keys.MESSAGE_ID_BYTES])
     for record in bits.numbers(forgotten(rest)):
         draft.delete(keys.DELAYED_IDS + frame + (first_position + record).to_bytes(4, "big"))
 

@@ -48,7 +48,7 @@ QUEUE_ID = slice(_QUEUE_ID.size)
 CURSOR_ID = slice(_CURSOR_ID.size)
 """The start of the target of an IN_FLIGHT timer."""
 MESSAGE_FRAME = slice(_HALF.size)
-MESSAGE_POSITION = slice(_HALF.size, MESSAGE_ID_BYTES)
+MESSAGE_POSITION = slice(_HALF.size, None)
 """The two parts of a message id. The messages of a frame share the first."""
 
 _LAST = b"\xff" * 64
