@@ -63,9 +63,6 @@ func (v *view) leads(at target) bool {
 	return len(v.led[at]) > 0
 }
 
-// cluster is the receiver of the methods in pernode.go.
-type cluster = broker
-
 // broker is the client's access to the broker: it follows the leaders of the shards, and knows the queues of the topics
 // in use.
 type broker struct {
@@ -194,7 +191,7 @@ func (b *broker) addresses(turn int) []string {
 	return slices.Concat(addresses[first:], addresses[:first])
 }
 
-// learn takes a route reply. The caller holds c.mu.
+// learn takes a route reply. The caller holds b.mu.
 func (b *broker) learn(reply *pb.RouteReply, entry string) {
 	if reply.Epoch != b.epoch {
 		clear(b.shards) // Terms start over in a restored cluster.
@@ -228,7 +225,7 @@ func (b *broker) learn(reply *pb.RouteReply, entry string) {
 	b.publishView()
 }
 
-// mustForward reports whether a leader is hidden. The caller holds c.mu.
+// mustForward reports whether a leader is hidden. The caller holds b.mu.
 func (b *broker) mustForward() bool {
 	for _, shard := range b.shards {
 		if n := b.nodes[shard.Leader]; n != nil && n.reach == hidden {
@@ -238,7 +235,7 @@ func (b *broker) mustForward() bool {
 	return false
 }
 
-// publishView replaces the view if it has changed. The caller holds c.mu.
+// publishView replaces the view if it has changed. The caller holds b.mu.
 func (b *broker) publishView() {
 	next := &view{leaders: map[uint32]target{}, led: map[target][]uint32{}, changed: make(chan struct{})}
 	forwards, entry := b.mustForward(), target{b.entry, true}

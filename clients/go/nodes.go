@@ -68,7 +68,7 @@ func isAtOwnAddress(route *pb.RouteReply, entry string) bool {
 	return route.Node != "" && names[entry] == route.Node && len(names) == len(route.Nodes)
 }
 
-// probeNodes finds out in the background how to reach the nodes that are in doubt. The caller holds c.mu.
+// probeNodes finds out in the background how to reach the nodes that are in doubt. The caller holds b.mu.
 func (b *broker) probeNodes() {
 	for _, n := range b.nodes {
 		if n.address == b.entry || !b.route.Forwards {
@@ -80,7 +80,7 @@ func (b *broker) probeNodes() {
 	}
 }
 
-// isInDoubt reports whether a node needs a probe. The caller holds c.mu.
+// isInDoubt reports whether a node needs a probe. The caller holds b.mu.
 func (b *broker) isInDoubt(n *node) bool {
 	state := connectivity.Idle
 	if conn := b.conns[n.address]; conn != nil {

@@ -19,12 +19,12 @@ type serveFunc func(ctx context.Context, at target) error
 
 // onEachNode keeps serve running for each node until ctx ends, and then waits for it. The context of serve also ends
 // when its node is no longer used. If serve fails, report gets the error and serve runs again after a pause.
-func (c *cluster) onEachNode(ctx context.Context, serve serveFunc, report func(*Error)) {
+func (b *broker) onEachNode(ctx context.Context, serve serveFunc, report func(*Error)) {
 	var group sync.WaitGroup
 	defer group.Wait()
 	running := map[target]context.CancelFunc{}
 	for {
-		current := c.view.Load()
+		current := b.view.Load()
 		for at, cancel := range running {
 			if !slices.Contains(current.nodes, at) {
 				cancel()
@@ -35,7 +35,7 @@ func (c *cluster) onEachNode(ctx context.Context, serve serveFunc, report func(*
 			if running[at] == nil {
 				nodeCtx, cancel := context.WithCancel(ctx)
 				running[at] = cancel
-				group.Go(func() { c.keepServing(nodeCtx, at, serve, report) })
+				group.Go(func() { b.keepServing(nodeCtx, at, serve, report) })
 			}
 		}
 		select {
@@ -46,12 +46,12 @@ func (c *cluster) onEachNode(ctx context.Context, serve serveFunc, report func(*
 	}
 }
 
-func (c *cluster) keepServing(ctx context.Context, at target, serve serveFunc, report func(*Error)) {
+func (b *broker) keepServing(ctx context.Context, at target, serve serveFunc, report func(*Error)) {
 	const pauseMax = 5 * time.Second
 	for retries := 0; ; retries++ {
 		began := time.Now()
 		if err := serve(ctx, at); err != nil && ctx.Err() == nil {
-			c.streamFailed(at)
+			b.streamFailed(at)
 			report(statusError(err))
 		}
 		if time.Since(began) > pauseMax {
@@ -59,11 +59,11 @@ func (c *cluster) keepServing(ctx context.Context, at target, serve serveFunc, r
 		}
 		// The stream is not needed until its node leads a shard. Until then, the clients spread their attempts.
 		hasStoodBy := false
-		c.await(ctx, backoff(retries, pauseMax), func(v *view) bool {
+		b.await(ctx, backoff(retries, pauseMax), func(v *view) bool {
 			hasStoodBy = hasStoodBy || !v.leads(at)
 			return hasStoodBy && v.leads(at)
 		})
-		c.await(ctx, rand.N(2*c.spread()+1), func(v *view) bool { return v.leads(at) })
+		b.await(ctx, rand.N(2*b.spread()+1), func(v *view) bool { return v.leads(at) })
 		if ctx.Err() != nil {
 			return
 		}
@@ -72,14 +72,14 @@ func (c *cluster) keepServing(ctx context.Context, at target, serve serveFunc, r
 
 // limitTo returns a function for onEachNode that serves at most count nodes at a time. When a stream ends, the node that
 // has waited longest takes its place.
-func (c *cluster) limitTo(count int, serve serveFunc) serveFunc {
+func (b *broker) limitTo(count int, serve serveFunc) serveFunc {
 	places := semaphore.NewWeighted(int64(count))
 	var isPausing atomic.Bool
-	hasSpare := func() bool { return len(c.view.Load().nodes) > count }
+	hasSpare := func() bool { return len(b.view.Load().nodes) > count }
 	return func(ctx context.Context, at target) error {
-		c.mu.Lock()
-		isEntry := at.address == c.entry
-		c.mu.Unlock()
+		b.mu.Lock()
+		isEntry := at.address == b.entry
+		b.mu.Unlock()
 		// The entry is connected already. The others queue in a random order, which spreads the clients over them.
 		if hasSpare() && !isEntry {
 			sleep(ctx, rand.N(headStart))
@@ -91,7 +91,7 @@ func (c *cluster) limitTo(count int, serve serveFunc) serveFunc {
 		// All clients of a node lose their streams at once, so a spare node takes the place after a random pause. Only
 		// one place pauses at a time: a client that has lost all its streams must not stay without one.
 		if hasSpare() && isPausing.CompareAndSwap(false, true) {
-			time.AfterFunc(rand.N(c.spread()/2+1), func() {
+			time.AfterFunc(rand.N(b.spread()/2+1), func() {
 				isPausing.Store(false)
 				places.Release(1)
 			})

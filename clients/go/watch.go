@@ -78,7 +78,7 @@ func (b *broker) noteAnswer(reply *pb.RouteReply, took time.Duration) {
 }
 
 // isOverdue reports whether requests have been failing for longer than a change of leader explains. The caller holds
-// c.mu.
+// b.mu.
 func (b *broker) isOverdue() bool {
 	return b.trouble.outlasts(patience + b.spread()/2)
 }
@@ -154,7 +154,7 @@ func (b *broker) poll(ctx context.Context) {
 }
 
 // offerWatch watches the server that gave a reply, if there is no stream or its node is the worse choice. A client that
-// forwards watches its entry. The caller holds c.mu.
+// forwards watches its entry. The caller holds b.mu.
 func (b *broker) offerWatch(reply *pb.RouteReply, address string) {
 	current := b.watch.address
 	isBetter := current == "" || b.mustForward() || b.trouble.involves(current) && !b.trouble.involves(address)
