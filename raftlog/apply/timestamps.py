@@ -9,6 +9,7 @@
   not measured with its monotonic clock counts as a step.
 - When most clocks stay ahead, as after a suspend, which monotonic clocks omit, the leader steps ahead. When they stay
   behind, it steps back by at most the time that was gained from the wall clocks alone, without any node measuring it.
+  Entries that are written in the seconds before such a step get the earlier time.
 - If timestamps are still ahead of or behind the clocks, because most clocks were wrong, they slew back by running 10%
   slower or faster than the monotonic clock, under any leader. Lease durations change by at most that much.
 """

@@ -9,6 +9,8 @@
   It waits for its own disk for at most half the timeout. Its callers then get an unknown outcome.
 - If the target has a backlog of unapplied entries, the leader waits, because the target could not serve until it had
   applied them. A new leader does not wait for its own backlog, because no caller is waiting for those entries.
+  A leader that is being removed while all its successors have a backlog thus accepts no writes for two seconds in
+  every three, until one has caught up.
 
 A leader also starts a transfer by itself when it is unfit to serve:
 

@@ -3,6 +3,9 @@
 The checkpoint is written immediately before the store is flushed. A crash between the write and the flush is harmless:
 the store recovers to a prefix of its writes, so a surviving checkpoint has all the writes it relies on, and no segment
 is deleted until the flush has completed.
+
+The prefix holds because RocksDB has one column family and no write-ahead log. The applied indexes in a checkpoint must
+therefore be those whose writes the store has already accepted.
 """
 
 from __future__ import annotations

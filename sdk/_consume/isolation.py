@@ -2,6 +2,9 @@
 
 A message is a suspect if its lease expired: it, or any message held with it, may have killed its consumer. A suspect
 does not overlap with another handler call of its consumer, nor with a suspect of another consumer of the client.
+
+The other consumers' ordinary messages go on meanwhile. If one of those kills the process for the first time just then,
+the suspect loses that attempt.
 """
 
 from __future__ import annotations

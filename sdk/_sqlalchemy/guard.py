@@ -1,7 +1,8 @@
 """Guards the transaction of an SQLAlchemy connection or session.
 
 SQLAlchemy's async classes pass their calls on to the blocking classes, in a greenlet. So the methods of the blocking
-classes are overridden.
+classes are overridden. A warning from the flush of an overridden `commit()` therefore names a file of the client. The
+application sees its own line if it calls `flush()` first.
 """
 
 from __future__ import annotations

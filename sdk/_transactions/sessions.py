@@ -19,7 +19,8 @@ from tallymq.proto import messaging_pb2
 Stream = OpenStream[messaging_pb2.SessionReply]
 
 SESSIONS_MAX = 3
-"""The nodes pass checks on to each other, so any one session would do. Three outlast the loss of two nodes."""
+"""The nodes pass checks on to each other, so any one session would do. Three outlast the loss of two nodes.
+If a partition cuts off all three from a shard's leader, that leader asks another producer, or waits."""
 ANSWERS_AT_ONCE = 4
 CHECKS_MAX = 32
 """The most unanswered checks that one node may send. This is the backpressure on the broker's backlog."""

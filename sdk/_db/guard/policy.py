@@ -16,7 +16,9 @@ class Policy(NamedTuple):
     """False for `guard="connection"`, which routes no method."""
     listener_rule: ListenerRule | None = None
     expects_rollbacks: bool = False
-    """Whether a call may roll back before its first commit, and so needs a checkpoint at its start."""
+    """Whether a call may roll back before its first commit, and so needs a checkpoint at its start. With group commit,
+    that costs a round trip for every message, so a worker sets this only once it has seen its handler roll back.
+    """
     is_shared: bool = False
     """Whether the transaction holds the inbox rows of several messages. A real commit would mark them all as done, so
     whatever may cause a commit is refused, even with `guard=False`.
