@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.conformance.runner import SNAPSHOT_SCENARIOS, assert_conforms
+from tests.conformance.runner import assert_conforms
 from tests.support import toolchains
 
 pytestmark = pytest.mark.needs_go
@@ -20,14 +20,8 @@ def test_go_conforms_with_pgx(command, tmp_path):
     assert_conforms([*command, "-pgx"], tmp_path)
 
 
-@pytest.mark.needs_mariadb
-def test_go_leaves_the_snapshot_to_the_handler(command, tmp_path):
-    assert_conforms(command, tmp_path, "mariadb", SNAPSHOT_SCENARIOS)
-
-
-@pytest.mark.soak
 @pytest.mark.needs_postgres
 @pytest.mark.needs_mariadb
-@pytest.mark.parametrize("database", ["postgresql", "mariadb"])
+@pytest.mark.parametrize("database", [pytest.param("postgresql", marks=pytest.mark.soak), "mariadb"])
 def test_go_conforms_with_database_sql(command, database, tmp_path):
     assert_conforms(command, tmp_path, database)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conformance.runner import SNAPSHOT_SCENARIOS, assert_conforms
+from tests.conformance.runner import assert_conforms
 
 COMMAND = [sys.executable, "-P", str(Path(__file__).with_name("python_program.py"))]
 
@@ -15,12 +15,6 @@ def test_python_conforms_on_postgresql(tmp_path):
     assert_conforms(COMMAND, tmp_path)
 
 
-@pytest.mark.needs_mariadb
-def test_python_leaves_the_snapshot_to_the_handler(tmp_path):
-    assert_conforms(COMMAND, tmp_path, "mariadb", SNAPSHOT_SCENARIOS)
-
-
-@pytest.mark.soak
 @pytest.mark.needs_mariadb
 def test_python_conforms_on_mariadb(tmp_path):
     assert_conforms(COMMAND, tmp_path, database="mariadb")

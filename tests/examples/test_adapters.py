@@ -221,9 +221,10 @@ def test_the_django_project_runs(cluster: Cluster, tmp_path: Path) -> None:
         worker.wait()
 
 
-@pytest.fixture
-def users(tmp_path: Path) -> Path:
-    """A user's folder: the examples, and the package as if installed."""
+@pytest.fixture(scope="module")
+def users(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A user's folder: the examples, and the package as if installed. Its tests share mypy's cache."""
+    tmp_path = tmp_path_factory.mktemp("user")
     farm = tmp_path / "site" / "tallymq"
     farm.mkdir(parents=True)
     home = Path(tallymq.__file__).parent
@@ -256,7 +257,7 @@ PARTS = (("python", ""), ("testing", "testing"), ("site_project", "site_project"
 
 
 @pytest.mark.parametrize(("part", "path"), PARTS)
-@pytest.mark.soak
+@pytest.mark.long
 def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: Path, part: str, path: str) -> None:
     folders = ["site", *([path] if path else [])]
     environment = {"MYPYPATH": os.pathsep.join(folders), "PYTHONPATH": str(users / "site_project")}
@@ -267,7 +268,7 @@ def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: 
 
 @pytest.mark.needs_node
 @pytest.mark.parametrize(("part", "path"), PARTS)
-@pytest.mark.soak
+@pytest.mark.long
 def test_users_code_that_follows_the_examples_is_clean_under_pyright(users: Path, part: str, path: str) -> None:
     settings = {"include": [part], "extraPaths": ["site", *([path] if path else [])]}
     (users / "pyrightconfig.json").write_text(json.dumps(settings), encoding="utf-8")
@@ -276,10 +277,11 @@ def test_users_code_that_follows_the_examples_is_clean_under_pyright(users: Path
 
 
 @pytest.mark.needs_node
-@pytest.mark.soak
+@pytest.mark.long
 def test_pyright_detects_wrong_usage(users: Path) -> None:
     code = 'from tallymq import Tally\n\nTally(groop="bank").publish("t", object())\n'
     (users / "wrong.py").write_text(code, encoding="utf-8")
+    (users / "pyrightconfig.json").write_text(json.dumps({"extraPaths": ["site"]}), encoding="utf-8")
     command = [str(Path(sys.executable).with_name("pyright")), "--pythonpath", sys.executable, "wrong.py"]
     wrong = subprocess.run(command, cwd=users, capture_output=True, text=True, timeout=TYPES_S, check=False)
     assert (wrong.returncode, "groop" in wrong.stdout) == (1, True), wrong.stdout + wrong.stderr
