@@ -65,10 +65,13 @@ async def stalled_publish(tally):
     return asyncio.wait_for(publishing, DEADLINE_S)
 
 
-async def test_a_stalled_request_follows_a_push_without_polling(nodes):
+async def test_a_stalled_request_follows_a_push_without_polling(nodes, monkeypatch):
     old, new = nodes
     async with AsyncTally(f"tally://{new.addresses['new']}") as tally:
         publishing = await stalled_publish(tally)
+        # If the request also counted as stalled at the node that pushes, the client would rightly doubt its stream.
+        monkeypatch.setattr(leaders, "STUCK_S", NEVER_S)
+        monkeypatch.setattr("tallymq._produce.dispatch.STUCK_S", NEVER_S)
         new.elect()
         new.pushes.put_nowait(await new.Route(pb.RouteRequest(), None))
         await publishing
