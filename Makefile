@@ -15,7 +15,8 @@ PYTHON314 ?= python3.14
 # Needs Python 3.12 or newer, so only build/python3* have it. constraints.txt pins the Django of .venv.
 DJANGO_LATEST := 6.1.4
 BIN := .venv/bin
-# Tests mostly wait, so several worker processes share a core. TEST_PROCESSES=n overrides their number.
+# Tests often wait, so two worker processes share a core. More would not pay, because each collects all tests.
+# TEST_PROCESSES=n overrides their number.
 per_core = $(shell echo $$(( $$(nproc) * $(1) )))
 # `make long` runs the simulator's first seeds, so that its result does not depend on the machine's speed. A slow
 # machine stops after so many real minutes.
@@ -166,7 +167,7 @@ QUICK_FILES = $(filter-out $(CONVENTIONS), \
 
 test: .venv/installed .venv/compiled ## The quick tests (ARGS="-k name" selects)
 	@$(IN_MEMORY) $(PYTEST) -m 'not long and not soak' $(if $(findstring tests/,$(ARGS)),,$(QUICK_FILES)) \
-		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,3)) $(ARGS)
+		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2)) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
 define run_parts

@@ -9,6 +9,8 @@ import pytest
 
 from tests.support.paths import ROOT
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 NEEDS = "needs Python 3.11 to 3.14, not free-threaded"
 VERSION_3_10 = "sys.version_info = (3, 10)"
 VERSION_3_15 = "sys.version_info = (3, 15)"

@@ -12,6 +12,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 DEADLINE_S = 60
 MODULE = (sys.executable, "-P", "-m", "tallymq.cli")
 SCRIPT = (str(Path(sys.executable).with_name("tallymq")),)

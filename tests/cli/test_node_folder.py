@@ -10,6 +10,8 @@ from tallymq.service.config.addresses import reached_at
 from tallymq.service.config.loading import load
 from tests.support.certificates import Authority
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 PEER = {
     "cluster": "bank",
     "data": "/var/lib/tallymq",

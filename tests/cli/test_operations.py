@@ -19,6 +19,8 @@ from tests.cli import replies
 from tests.cli.canned import Canned, Refuse
 from tests.support.cli.outcome import Tallymq, Terminal
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 NUMBER = 4_711
 TOKEN = "tallymq1.node-4.secret.-"
 PROGRAM = (sys.executable, "-P", "-m", "tallymq.cli")

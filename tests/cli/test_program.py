@@ -91,6 +91,7 @@ def test_completion_prints_a_script_that_asks_the_program(bare: Tallymq, shell: 
     assert f"_TALLYMQ_COMPLETE={shell}_complete" in printed.out
 
 
+@pytest.mark.long
 def test_the_program_completes_a_partial_command() -> None:
     environment = {**os.environ, "_TALLYMQ_COMPLETE": "bash_complete", "COMP_WORDS": "tallymq trans", "COMP_CWORD": "1"}
     ran = subprocess.run(

@@ -47,6 +47,7 @@ def test_list_prints_a_table_and_says_how_many_are_in_doubt(tallymq: Tallymq, se
     assert listed.err == "1 in doubt in total.\n"
 
 
+@pytest.mark.long
 def test_list_follows_the_pages_up_to_its_limit(tallymq: Tallymq, server: Canned) -> None:
     page = admin.ListTransactionsReply(transactions=[replies.transaction()] * 1000, next=b"on", in_doubt_total=5000)
     server.will("ListTransactions", page)

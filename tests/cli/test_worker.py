@@ -11,6 +11,8 @@ from tests.cli.started import started
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 # Each client stops itself after one message, so that the command returns.
 SHOP = """
 import signal

@@ -16,6 +16,8 @@ from tests.compatibility.wire import Wire, leased_range
 from tests.support.releases import FIRST_RELEASE, LATEST_RELEASE
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 # (body, attempt) of everything that each topic's group has still to receive.
 REMAINING = {
     "plain": [

@@ -126,6 +126,7 @@ def test_sessions_expire_and_one_user_cannot_push_out_another(monkeypatch):
     assert table.credential_of(tokens[0]) == ""
 
 
+@pytest.mark.long
 async def test_the_browser_and_the_search_page_through_every_message_once(tab, monkeypatch):
     for first in range(0, 120, 40):
         await send(tab.http, [{"key": str(n % 7), "body": f"body-{n}"} for n in range(first, first + 40)])
@@ -188,6 +189,7 @@ async def test_a_key_finds_the_messages_in_doubt_that_the_caller_may_read(tab, m
     assert await found() == sorted(orders)
 
 
+@pytest.mark.long
 async def test_lists_of_names_are_filtered_and_paged(tab):
     names = [f"group-{n:02}" for n in range(55)]
     await asyncio.gather(*(tab.http.ok(f"PUT /v1/groups/{name}") for name in ("another", *names)))

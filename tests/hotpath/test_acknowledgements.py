@@ -15,6 +15,8 @@ from tests.hotpath.nodes import HotNode
 from tests.hotpath.work import TOPIC, Stream
 from tests.support.raftlog.linger import QUIET_S, on_nodes, somebody_waits
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.parametrize(
     ("may_linger", "pause_s", "entries"),

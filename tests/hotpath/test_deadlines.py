@@ -45,6 +45,7 @@ async def _history(nodes: list[HotNode]) -> None:
         await stream.end()
 
 
+@pytest.mark.long
 def test_no_loop_iteration_misses_a_deadline_of_any_shard(monkeypatch: pytest.MonkeyPatch) -> None:
     set_timer = GroupCommitter._set_timer
     late_ms: list[float] = []

@@ -16,6 +16,7 @@ LEAD_S = 20.0
 """Virtual seconds. An election takes at most two."""
 
 
+@pytest.mark.long
 def test_peers_are_not_looked_up_again_for_each_shard_that_gets_a_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each lookup is linear in the shard count: with a thousand shards, lookups dominated elections."""
     looks: list[str] = []

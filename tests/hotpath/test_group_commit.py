@@ -100,6 +100,7 @@ def _counted_apart(calls: Calls) -> Callable[..., object]:
     return counting
 
 
+@pytest.mark.long
 def test_frames_that_arrive_during_a_group_commit_become_one_entry_per_shard() -> None:
     found = a_group_commit(40, 1, KIB)
     assert (found.rounds, found.entries) == (1, {1})
@@ -139,6 +140,7 @@ def test_no_seal_is_written_while_group_commits_continue(tmp_path: Path) -> None
         assert runner.run(seals()) <= 1, "one may have been due before the first entry"
 
 
+@pytest.mark.long
 def test_callers_that_share_a_frame_cost_a_follower_nothing_extra() -> None:
     # Use equal byte counts, because a large group commit takes a different write path than a small one.
     one, many = a_group_commit(1, 1, MANY * KIB), a_group_commit(1, MANY, KIB)

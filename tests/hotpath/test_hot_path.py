@@ -63,6 +63,7 @@ def test_a_workload_without_a_baseline_is_not_skipped(saved: Saved) -> None:
     assert {work.name for work in WORKS} == set(saved.read())
 
 
+@pytest.mark.long
 def test_a_rejected_workload_stops_and_reports_it() -> None:
     with pytest.raises(AssertionError, match="refused"):
         run(Work("too large", "publish", 1, 5 << 20, 1, 1), count=False)

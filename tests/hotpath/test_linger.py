@@ -37,6 +37,7 @@ def group_commits_of_callers(*, is_busy: bool) -> int:
     return found[0]
 
 
+@pytest.mark.long
 def test_callers_share_group_commits_under_cpu_contention() -> None:
     assert group_commits_of_callers(is_busy=False) >= CALLERS
     assert group_commits_of_callers(is_busy=True) <= CALLERS // 3
@@ -61,10 +62,12 @@ def test_a_lease_is_piggybacked_on_the_entry_that_stores_the_message() -> None:
     assert entries_until_delivered("publish") == 1
 
 
+@pytest.mark.long
 def test_a_lease_is_piggybacked_on_the_entry_that_commits_the_message() -> None:
     assert entries_until_delivered("transactions") == 2, "prepared, committed"
 
 
+@pytest.mark.long
 def test_the_commit_index_reaches_followers_with_the_next_frame() -> None:
     async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
         assert leader.parts is not None
@@ -115,6 +118,7 @@ def test_followers_hear_of_a_new_topic_at_once() -> None:
     on_nodes("publish", look)
 
 
+@pytest.mark.long
 def test_followers_learn_of_a_new_topic_at_once_among_deferrable_messages() -> None:
     async def look(leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:
         shard = leader.host.shards[METADATA_SHARD]
@@ -147,6 +151,7 @@ def follower_group_commits(*, is_contended: bool) -> int:
     return found[0]
 
 
+@pytest.mark.long
 def test_under_cpu_contention_a_deferred_follower_has_few_group_commits() -> None:
     assert follower_group_commits(is_contended=False) >= FRAMES
     assert follower_group_commits(is_contended=True) <= FRAMES // 4

@@ -74,6 +74,7 @@ def test_work_on_the_critical_path_runs_first(monkeypatch: pytest.MonkeyPatch) -
     assert "looks around" not in until_replied, "the client gets its reply as soon as a quorum has the entry"
 
 
+@pytest.mark.long
 def test_a_large_frame_is_written_while_nothing_waits_for_its_sending(monkeypatch: pytest.MonkeyPatch) -> None:
     events, leader = events_of_a_frame(monkeypatch, 512 * 1024)
     own = [what for who, what in events if who == leader]

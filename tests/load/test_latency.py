@@ -45,6 +45,7 @@ def test_a_pause_is_corrected_for_coordinated_omission() -> None:
     assert seen.count == 1001, "what was seen stays as it was"
 
 
+@pytest.mark.long
 def test_the_correction_adds_no_latency_below_the_usual_interval() -> None:
     seen = of(us100=40, us120=30, us130=30)
     assert seen.corrected().pairs() == seen.pairs(), "no latency is twice the median"
@@ -63,6 +64,7 @@ def test_latencies_above_an_hour_count_as_one_hour() -> None:
     assert kept.max_ms == pytest.approx(3_600_000, rel=1e-3)
 
 
+@pytest.mark.long
 def test_histograms_serialize_and_merge_across_processes() -> None:
     one, other = of(us1500=7, us90000=2), of(us1500=1, us7=3)
     told = Latencies(json.loads(json.dumps(one.pairs())))

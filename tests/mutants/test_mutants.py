@@ -54,6 +54,7 @@ for rival in rivals:
 """A program that gets a quarter of a CPU, so 0.3 s of computing takes 1.2 s."""
 
 
+@pytest.mark.long
 @for_each(MUTANTS)
 def test_a_mutant_applies_to_the_current_source(mutant: Mutant) -> None:
     assert mutant.source(ROOT) != (ROOT / mutant.file).read_text()
@@ -99,6 +100,7 @@ def test_each_group_has_enough_mutants_and_names_are_unique() -> None:
     assert max(Counter(mutant.name for mutant in MUTANTS).values()) == 1
 
 
+@pytest.mark.long
 def test_a_sample_rotates_with_the_commits_and_leaves_none_out() -> None:
     seen = {mutant.name for commits in range(len(MUTANTS)) for mutant in choose(MUTANTS, "", 8, commits)}
     assert seen == {mutant.name for mutant in MUTANTS}

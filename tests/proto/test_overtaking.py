@@ -15,6 +15,8 @@ from tallymq.txn.model.types import Batch, Identity
 from tallymq.txn.queries import lookup
 from tests.support.view import Shard
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 AT = ("g", "t", 1, 0)
 both_orders = pytest.mark.parametrize("ordered", [True, False])
 
@@ -74,6 +76,7 @@ class Queue(Shard):
         assert self.do(c.TrimQueue("t", 1, 0, offset, 100)).first_offset == offset
 
 
+@pytest.mark.long
 @both_orders
 @pytest.mark.parametrize("seed", range(5))
 def test_a_letter_is_overtaken_exactly_if_a_later_message_of_its_key_is_not_dead(ordered, seed):

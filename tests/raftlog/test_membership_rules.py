@@ -203,6 +203,7 @@ def test_the_largest_configuration_decodes_and_millions_of_members_are_rejected(
     assert peak_bytes < 1 << 20
 
 
+@pytest.mark.long
 def test_any_garbage_is_refused_and_nothing_else_happens() -> None:
     chance, whole = random.Random(1), encode_configuration(FULL)
     refused = 0

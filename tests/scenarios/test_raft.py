@@ -11,6 +11,8 @@ from tests.scenarios.raft_language import VERBS, Words, act, begin
 from tests.scenarios.raft_world import World
 from tests.support.scenario_files import DASHES, blocks
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 FOLDER = Path(__file__).parent / "raft"
 FILES = sorted(FOLDER.glob("*.txt"))
 

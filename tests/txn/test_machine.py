@@ -118,6 +118,7 @@ def test_a_frame_costs_the_same_whatever_it_holds() -> None:
     assert large(16_384) - large(16) < 2 * 16_384 // 8 + 64
 
 
+@pytest.mark.long
 def test_no_value_grows_with_the_messages_a_group_has_had() -> None:
     shard = Shard()
     shard.do(EnsureQueue("t", 1, 0, 1, 0, 0))

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from tallymq.raftlog.apply.timestamps import COMPARE_MS, SLEWED_PART, STEADY_MS, STRAY_MS_MAX, Timestamps, median_ms
 
 HOUR_MS = 3_600_000
@@ -69,6 +71,7 @@ def test_a_new_leader_catches_up_with_the_clocks_of_a_majority_and_not_with_its_
     assert stamps.next_ms() == START_MS + 5 + STRAY_MS_MAX
 
 
+@pytest.mark.long
 def test_time_that_ran_ahead_converges_under_any_leader_and_barely_extends_leases() -> None:
     clocks = Clocks()
     stamps = clocks.stamps()
@@ -86,6 +89,7 @@ def test_time_that_ran_ahead_converges_under_any_leader_and_barely_extends_lease
         assert stamps.next_ms() == clocks.wall_ms
 
 
+@pytest.mark.long
 def test_time_that_followed_a_slow_clock_catches_up_once_it_is_corrected() -> None:
     clocks = Clocks()
     stamps = clocks.stamps()

@@ -16,6 +16,8 @@ from tests.support.memory_disk import MemoryDisk, MemoryFile
 from tests.support.raftlog.bad_blocks import damage, location_of
 from tests.support.raftlog.shards import BODY_BYTES, COUNT, OneShard
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 NEEDED = (1, 7, 50)
 
 

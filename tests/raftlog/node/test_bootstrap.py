@@ -136,6 +136,7 @@ async def test_new_nodes_that_outnumber_an_existing_cluster_do_not_bootstrap(
         assert not any(f"{name} and" in caplog.text for name in ("n4", "n5")), "strangers are no reason to replace one"
 
 
+@pytest.mark.long
 async def test_members_with_different_member_lists_do_not_bootstrap_until_they_agree(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -232,6 +233,7 @@ async def test_a_member_with_another_member_list_is_accepted_only_with_a_known_s
     roster.stop()
 
 
+@pytest.mark.long
 def test_a_bootstrap_member_waits_for_a_missing_one_until_either_has_dialled(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -138,6 +138,7 @@ def test_a_malformed_frame_is_rejected_without_a_reply(payload):
     assert idle.frames == []
 
 
+@pytest.mark.long
 async def test_nodes_merge_heartbeats_except_for_a_version_without_support(tmp_path, monkeypatch):
     frames, received, real_greeting = [], MergedHeartbeats.received, Links.greeting
 

@@ -12,6 +12,7 @@ from tests.raftlog.node.traffic import running, settings_for
 RECORDS = 16_384
 
 
+@pytest.mark.long
 async def test_a_decision_of_the_last_records_of_a_thousand_batches_is_answered(tmp_path: Path) -> None:
     last, before = 1 << RECORDS - 1, 1 << RECORDS - 2
     decide = Decide("g", "p", "call", tuple(Decision(index, 0, 1, 1, last, before) for index in range(1_024)))

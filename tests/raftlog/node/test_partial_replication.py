@@ -155,6 +155,7 @@ async def test_a_node_detects_its_removal_from_only_the_shards_that_it_replicate
         assert set(left) == {METADATA_SHARD}, "it still knows the nodes"
 
 
+@pytest.mark.long
 async def test_members_with_different_replication_factors_reject_each_other(tmp_path: Path) -> None:
     """Each would find a separate majority."""
     cluster = Spread(tmp_path)

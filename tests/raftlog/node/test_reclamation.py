@@ -35,6 +35,7 @@ def files_bytes(host: Host) -> int:
     return sum(sizes)
 
 
+@pytest.mark.long
 async def test_the_log_size_stays_proportional_to_live_data(tmp_path: Path) -> None:
     settings = settings_for(tmp_path, segment_bytes=MIB, flush_interval_ms=50, compaction_bytes_per_second=1 << 40)
     count = 60

@@ -61,6 +61,7 @@ async def test_no_service_message_is_sent_to_a_version_without_support(tmp_path:
         assert not one.send_to_service(NAMES[1], b"x")
 
 
+@pytest.mark.long
 async def test_a_follower_refuses_and_names_the_leader(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         leader = cluster.name_of(await cluster.led(0))
@@ -87,6 +88,7 @@ async def test_the_others_go_on_without_the_leader_and_it_catches_up(tmp_path: P
             assert found[offset] == body_of(number)
 
 
+@pytest.mark.long
 async def test_a_node_without_a_quorum_fails_callers_with_the_reason(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         handle = await cluster.led(0)
@@ -127,6 +129,7 @@ async def test_a_follower_far_behind_is_sent_what_it_missed_within_bounds(tmp_pa
         assert stored(cluster.hosts[behind].shards[0]) == offsets
 
 
+@pytest.mark.long
 async def test_a_caller_waiting_for_a_leader_that_never_gets_ready_is_answered(tmp_path: Path) -> None:
     async with a_cluster(tmp_path) as cluster:
         handle = await cluster.led(0)
@@ -155,6 +158,7 @@ async def test_a_port_in_use_leaves_nothing_open(tmp_path: Path) -> None:
     await host.stop()
 
 
+@pytest.mark.long
 async def test_a_node_of_another_cluster_is_not_let_in(tmp_path: Path) -> None:
     async with a_cluster(tmp_path, names=("n1", "n2")) as cluster:
         await ensure_queue(await cluster.led(0))

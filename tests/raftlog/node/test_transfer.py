@@ -44,6 +44,7 @@ async def test_leadership_moves_to_the_transfer_target(tmp_path: Path) -> None:
         await cluster.agree()
 
 
+@pytest.mark.long
 async def test_a_stopping_node_transfers_its_leaderships(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     transfers: list[asyncio.Future[ChangeRejection | None]] = []
     original = ShardHandle.transfer
@@ -64,6 +65,7 @@ async def test_a_stopping_node_transfers_its_leaderships(tmp_path: Path, monkeyp
             assert new.term == terms[shard] + 1, "the first to campaign won: it was told to"
 
 
+@pytest.mark.long
 async def test_a_stopping_node_spreads_its_leaderships_over_the_others(tmp_path: Path) -> None:
     async with stable_cluster(tmp_path) as cluster:
         for shard in range(4):
@@ -78,6 +80,7 @@ async def test_a_stopping_node_spreads_its_leaderships_over_the_others(tmp_path:
         assert sorted(leaders) == ["n1", "n1", "n3", "n3"]
 
 
+@pytest.mark.long
 async def test_a_read_wakes_only_its_shard(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with stable_cluster(tmp_path) as cluster:
         handle = await with_peers(cluster, 1)
@@ -89,6 +92,7 @@ async def test_a_read_wakes_only_its_shard(tmp_path: Path, monkeypatch: pytest.M
         await reading
 
 
+@pytest.mark.long
 async def test_a_read_behind_a_barrier_sees_what_was_acknowledged(tmp_path: Path) -> None:
     async with stable_cluster(tmp_path) as cluster:
         handle = await with_peers(cluster, 1)

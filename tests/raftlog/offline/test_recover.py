@@ -43,6 +43,8 @@ from tests.support.damage import flip, newest_segment, zero_second_half
 from tests.support.ports import free_port
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture
 def nodes(tmp_path):

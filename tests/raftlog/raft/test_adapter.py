@@ -97,6 +97,7 @@ def test_every_imported_module_is_checked(package: Path) -> None:
     assert {Path(line) for line in run.stdout.splitlines()} == {package / name for name in SOURCE_SHA256}, run.stderr
 
 
+@pytest.mark.long
 def test_no_code_of_a_modified_pysyncobj_runs(package: Path) -> None:
     for module in package.glob("*.py"):
         module.write_bytes(b"print('ran')\n" + module.read_bytes())
@@ -105,6 +106,7 @@ def test_no_code_of_a_modified_pysyncobj_runs(package: Path) -> None:
     assert "EngineRefused: pysyncobj 0.3.17 has been changed" in run.stderr
 
 
+@pytest.mark.long
 def test_importing_the_adapter_keeps_inet_ntop_working() -> None:
     run = start(PACKAGE, "import socket, tallymq.raftlog.raft.adapter\nprint(socket.inet_ntop(2, bytes(4)))")
     assert run.stdout == "0.0.0.0\n", run.stderr

@@ -53,6 +53,7 @@ def test_a_voter_counts_from_the_moment_its_entry_is_appended() -> None:
     assert node.consensus.configuration_index == outcomes[0].index
 
 
+@pytest.mark.long
 def test_a_learner_that_lacks_the_log_is_not_promoted() -> None:
     world, leader, node, member = with_learner()
     world.in_flight.clear()

@@ -208,6 +208,7 @@ def test_a_follower_that_cannot_apply_stops_appending_and_gets_the_entries_again
     assert world.run(5_000, lambda: follower.consensus.applied_index == leader.consensus.last_index > had)
 
 
+@pytest.mark.long
 def test_a_follower_that_accepts_nothing_is_sent_little_until_it_does() -> None:
     """Its disk may be full for hours. It would reject each full window on arrival, and be sent it again."""
     world = World("ab", settings=replace(SETTINGS, append_bytes_max=1_000))

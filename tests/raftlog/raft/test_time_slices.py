@@ -132,6 +132,7 @@ def behind(monkeypatch: pytest.MonkeyPatch, learner: str = "") -> tuple[World, N
     return world, leader, away
 
 
+@pytest.mark.long
 def test_sending_is_limited_to_a_time_slice(monkeypatch: pytest.MonkeyPatch) -> None:
     """All events between two ticks share it: a group commit appends many entries, and a link delivers many replies."""
     world, leader, away = behind(monkeypatch)

@@ -14,6 +14,8 @@ from tests.raftlog.raft.world import SETTINGS, World
 from tests.support.raftlog.leadership import ELECTION_MS, LONG_MS, leader_of, leads, ready
 from tests.support.raftlog.membership import beat, change, settle
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def set_space(world: World, names: str, space: Space) -> None:
     for name in names:
@@ -54,6 +56,7 @@ def test_the_leader_stays_if_all_disks_are_full() -> None:
     assert not world.nodes[first].consensus.is_transferring
 
 
+@pytest.mark.long
 def test_a_node_that_just_regained_space_keeps_its_leadership_and_is_not_offered_more() -> None:
     world = ready()
     first = leader_of(world)

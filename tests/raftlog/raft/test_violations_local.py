@@ -126,6 +126,7 @@ def test_an_entry_of_any_size_is_sent_whole(size: int) -> None:
 # U12: the wake-up pipe
 
 
+@pytest.mark.long
 def test_stock_raises_after_queueing_a_call_if_it_is_not_ticked(monkeypatch) -> None:
     world = StockWorld(monkeypatch, "a", commandsQueueSize=1_000_000)
     node = world.elect("a")

@@ -85,6 +85,7 @@ def test_a_partial_replica_is_discarded_when_the_disk_stays_full(taken: Accepts)
     check_equal(pair)
 
 
+@pytest.mark.long
 def test_a_brief_dip_below_the_limit_keeps_the_transfer() -> None:
     pair = half_there()
     stage = pair.b.snapshots.receiver.stage

@@ -20,6 +20,8 @@ from tests.raftlog.snapshot.pair import SETTINGS, SHARD, TERM, TOPIC, Node, Pair
 from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import CountingStore
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def references(node: Node) -> list[Reference]:
     return [piece.reference for piece in lookup.browse(node.replica.view, TOPIC, SHARD, 0, 1_000)]

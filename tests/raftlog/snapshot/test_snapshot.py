@@ -13,6 +13,8 @@ from tallymq.raftlog.snapshot.shard_snapshots import SnapshotSettings
 from tallymq.raftlog.storage.keys import location_key
 from tests.raftlog.snapshot.pair import SETTINGS, SHARD, TERM, Pair2, check_equal, fill, is_done, revived, started
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def test_a_wiped_follower_gets_the_state_and_every_body_byte_for_byte() -> None:
     pair = started()
@@ -383,6 +385,7 @@ def test_a_follower_with_a_stopped_shard_rejects_the_snapshot_and_nothing_is_ret
     assert (pair.a.place.done[-1], pair.a.log.flushes.pins) == (("b", 0), 0)
 
 
+@pytest.mark.long
 def test_a_follower_that_replies_without_progress_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiver, "PAIRS_MAX", 32)
     pair = started(80, replace(SETTINGS, progress_ms_max=5_000))

@@ -8,6 +8,8 @@ from tallymq.raftlog.snapshot.shard_snapshots import SnapshotSettings
 from tests.raftlog.snapshot.pair import SHARD, CrashError, Node, Pair2, check_equal, fill, is_done, started
 from tests.support.raftlog.snapshot_crashes import Fuse, disarm
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 SMALL = SnapshotSettings(bytes_per_s=1 << 30, message_bytes=400, window_bytes=1_600, retry_ms=100, patience_ms=2_000)
 
 

@@ -9,6 +9,8 @@ from tallymq.raftlog.errors import LogFull
 from tallymq.raftlog.snapshot.messages import Ack, Chunk
 from tests.raftlog.snapshot.pair import SETTINGS, check_equal, fill, is_done, started
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.long
 @pytest.mark.parametrize("stuck", ["log", "store", "log, and what came is given up"])

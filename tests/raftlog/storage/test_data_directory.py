@@ -43,6 +43,7 @@ def test_a_directory_is_new_until_it_was_set_up(tmp_path: Path) -> None:
     directory.close()
 
 
+@pytest.mark.long
 def test_a_directory_in_use_is_refused_also_to_another_process(tmp_path: Path) -> None:
     held = DataDirectory(tmp_path, node="a", cluster="c", shard_count=4, bootstrap_members=["a"])
     with pytest.raises(DirectoryInUse, match="in use by another process"):

@@ -18,6 +18,8 @@ from tallymq.txn.model import keys
 from tests.raftlog.node.traffic import running, settings_for
 from tests.support.memory_store import MemoryStore
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 SHARD, GENERATION = 3, 1
 SEAT = keys.cursor_id_of(1, 0, 1)
 

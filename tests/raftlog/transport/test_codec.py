@@ -250,6 +250,7 @@ def test_a_message_cut_short_or_with_more_behind_it_is_refused(message) -> None:
         decode_addressed(frame + b"x")
 
 
+@pytest.mark.long
 def test_any_garbage_is_refused_and_nothing_else_happens() -> None:
     chance = random.Random(1)
     refused = 0

@@ -42,6 +42,7 @@ async def test_unfinished_handshakes_are_bounded_in_number_and_in_time(authority
         await until(lambda: impatient.links.handshakes_failed == 1)
 
 
+@pytest.mark.long
 async def test_a_flood_from_one_host_evicts_no_other_hosts_handshake(authority: Authority) -> None:
     node = Node(settings_of("n2", members("n1", "n2"), authority.issue("n2"), peer_hello_ms_max=60_000))
     async with running(node):

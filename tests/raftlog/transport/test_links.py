@@ -27,6 +27,8 @@ from tests.raftlog.node.linked import Node, a_hello, client_context, members, ru
 from tests.support.certificates import Authority
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @asynccontextmanager
 async def a_pair(authority: Authority, **more: object) -> AsyncIterator[tuple[Node, Node]]:

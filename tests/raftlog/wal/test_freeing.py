@@ -66,6 +66,7 @@ def test_mostly_live_segments_stay_unless_space_is_short(dead_every: int, pressu
         assert shard.log.read_slice(0, index, 0, BODY_BYTES) == shard.body(index)
 
 
+@pytest.mark.long
 def test_mostly_live_segments_are_compacted_one_by_one_without_filling_the_disk() -> None:
     needed = [index for index in range(1, COUNT + 1) if index % 10]
     shard = OneShard(*needed)

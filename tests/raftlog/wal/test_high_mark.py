@@ -21,6 +21,8 @@ from tests.support.memory_disk import Content, MemoryDisk
 from tests.support.memory_store import MemoryStore
 from tests.support.raftlog.shards import opened
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 BODIES = [b"body %d" % number for number in range(7)]
 
 
@@ -151,6 +153,7 @@ def test_an_end_that_the_checkpoint_covers_is_lost_too_and_the_scrub_starts_over
     assert (state(0).base_index, state(1).voted_for, store.get(scrub_key())) == (applied, "a vote", None)
 
 
+@pytest.mark.long
 def test_a_kill_and_then_a_power_cut_at_any_steps_of_a_start_raise_no_alarm():
     intact = MemoryDisk()
     written(intact)

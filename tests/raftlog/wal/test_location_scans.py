@@ -18,6 +18,8 @@ from tests.support.logs import append, finish_group_commit
 from tests.support.memory_store import MemoryStore
 from tests.support.raftlog.shards import BODY_BYTES, COUNT, OneShard
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 SPAN = 10
 
 

@@ -112,6 +112,7 @@ def test_recovery_does_not_iterate_over_all_entries_applied_since_the_base(monke
     assert touched == []
 
 
+@pytest.mark.long
 def test_a_crash_between_checkpoint_and_flush_is_harmless_at_every_store_write() -> None:
     """The store may come back at any prefix of its writes, and the log must recover from each of them."""
     disk, store = MemoryDisk(), PowerCutStore()

@@ -36,6 +36,7 @@ def expected_loss(disk: MemoryDisk, store: MemoryStore, place: int) -> set[int]:
     return lost
 
 
+@pytest.mark.long
 def test_damage_resets_only_the_shards_that_lost_records() -> None:
     store = MemoryStore()
     disk = busy_log(store)

@@ -10,6 +10,8 @@ from tests.support.memory_disk import MemoryDisk
 from tests.support.power_cut_store import PowerCutStore
 from tests.support.raftlog.shards import COUNT, OneShard
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.parametrize("page", [1, 8, COUNT])
 @pytest.mark.parametrize("lost", [(1,), (3, 4, 60), tuple(range(2, 40)), (COUNT,)])

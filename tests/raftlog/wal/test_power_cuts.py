@@ -4,6 +4,8 @@ import pytest
 
 from tests.support.log_machine import LogMachine
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.parametrize("seed", range(60))
 @pytest.mark.sample(20)

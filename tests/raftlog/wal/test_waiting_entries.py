@@ -104,6 +104,7 @@ def test_a_torn_group_commit_of_rewritten_entries_loses_nothing(applied: int, wh
     assert entries(open_log(disk, node.store.at_batch(0), seed=2, segment_bytes=SEGMENT_BYTES), 1) == WAITING
 
 
+@pytest.mark.long
 def test_damaged_or_too_many_unapplied_entries_are_not_rewritten() -> None:
     node = TwoShards(WAITING)
     node.go_on()

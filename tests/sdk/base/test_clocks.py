@@ -14,6 +14,8 @@ from tallymq.proto import admin_pb2
 from tallymq.service.server.node import now_ms
 from tests.support.service.running import SECONDS, Running, running
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 WRONG_S = pytest.mark.parametrize("wrong_s", [-86_400, -900, 900, 86_400], ids=["-1 day", "-15 min", "15 min", "1 day"])
 
 

@@ -22,6 +22,8 @@ from tests.support.sdk.banks import Bank
 from tests.support.sdk.brokers import Place
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 NAMES = pytest.mark.parametrize("name", ["zstd", "lz4"])
 NUMBERS = {"zstd": messaging_pb2.COMPRESSION_ZSTD, "lz4": messaging_pb2.COMPRESSION_LZ4}
 TEXT = "from Li Lei to Han Meimei, 100 yuan; " * 100

@@ -11,6 +11,8 @@ from tallymq.celery import InboxTask
 from tests.support.sdk.banks import ask, balance
 from tests.support.sdk.celery import DEBIT, Base, Order, Shop
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture
 def is_scoped():

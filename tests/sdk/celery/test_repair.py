@@ -31,6 +31,7 @@ def lose(sessions, ids):
         session.execute(text("DELETE FROM tallymq_inbox WHERE message_id = :id"), [{"id": each} for each in ids])
 
 
+@pytest.mark.long
 def test_plain_and_revoked_tasks_are_not_run_again(shop, repair, path):
     @shop.app.task(name="mail", shared=False)
     def mail():
@@ -103,6 +104,7 @@ def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repai
     assert (balance(path), repair().lost, shop.sent()) == (998, 0, [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["chain", "link"])
 def test_a_repair_applies_each_task_of_a_canvas_once_and_holds_none(shop, repair, path, how):
     debit = shop.debit()

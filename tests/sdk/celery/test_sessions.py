@@ -24,6 +24,8 @@ from tests.support.sdk.banks import ask, balance
 from tests.support.sdk.celery import DEBIT, Order, Shop, consume
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def test_a_task_is_sent_if_and_only_if_its_session_commits(shop):
     with shop.sessions.begin() as session:

@@ -17,6 +17,8 @@ from tests.support.ports import free_port
 from tests.support.sdk.celery import consume
 from tests.support.waiting import DEADLINE_S, wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.long
 def test_the_url_alone_selects_the_transport_and_importing_kombu_loads_no_client():

@@ -140,6 +140,7 @@ def test_a_task_does_not_overtake_one_whose_session_is_not_chosen(shop):
     assert shop.sent() == ["first", "second"]
 
 
+@pytest.mark.long
 def test_a_commit_takes_its_tasks_although_a_later_reader_was_left_open(shop):
     with shop.sessions.begin():
         shop.sessions().scalar(text("SELECT 1"))

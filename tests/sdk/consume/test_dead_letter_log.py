@@ -9,6 +9,8 @@ from tallymq import Reject, Retry, RetryLater, Tally
 from tallymq._consume.dead_letter_log import ERRORS_MAX, WINDOW_S, DeadLetterLog
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def errors(caplog):
     return [record for record in caplog.records if record.levelno >= logging.ERROR]

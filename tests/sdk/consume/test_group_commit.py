@@ -17,6 +17,8 @@ from tests.support.sdk.driver_params import SQLITE_ADAPTERS
 from tests.support.traces import recorded
 from tests.support.waiting import WAIT_S
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 ONCE = Retry(1, "1s")
 
 

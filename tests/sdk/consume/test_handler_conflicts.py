@@ -40,6 +40,7 @@ def conflicts(tally, group="shop"):
     return tally.admin.describe_group(group).handler_conflicts
 
 
+@pytest.mark.long
 def test_both_consumers_warn_and_then_log_an_error(place, caplog):
     place.stop_clock()
     with serving(place.url, bill) as billing, serving(place.url, ship):

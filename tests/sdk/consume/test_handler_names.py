@@ -78,6 +78,7 @@ def name_of(handler):
     return identity_of(handler)().name
 
 
+@pytest.mark.long
 def test_different_work_has_different_names():
     handlers = [
         *(bill, ship, hiding(bill), hiding(ship), hiding(hiding(bill)), hiding(hiding(ship))),

@@ -39,6 +39,7 @@ async def warnings_after(url: str, topic: str, lose, caplog, lease_s: float = 60
     return [record.getMessage() for record in caplog.records if "lost its lease" in record.getMessage()]
 
 
+@pytest.mark.long
 async def test_a_reset_is_named_once(cluster: Cluster, topic: str, caplog):
     async def reset(tally):
         await tally.admin.reset_group(topic, topic, to="earliest")

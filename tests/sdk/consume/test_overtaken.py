@@ -12,6 +12,8 @@ from tallymq._base.records import queue_of_key
 from tallymq.proto import admin_pb2 as pb
 from tests.support.sdk.consuming import take, wait_dead
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def bury(client, topic, *keys, **options):
     """Make a dead letter of each key in the group that is named after the topic, and return their ids."""

@@ -16,6 +16,8 @@ from tallymq.memory import Broker
 from tests.support.nodes import Cluster
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 AT_ONCE = Retry(5, "1ms")
 
 

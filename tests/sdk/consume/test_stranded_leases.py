@@ -9,6 +9,8 @@ from tallymq._consume.buffer import Buffer
 from tests.support.nodes import Cluster
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.parametrize("order", [None, "key"])
 async def test_a_lost_delivery_comes_again_once_without_using_an_attempt(cluster: Cluster, order, monkeypatch):

@@ -8,11 +8,14 @@ from tallymq.exceptions import Refused
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def fail(_message):
     raise LookupError
 
 
+@pytest.mark.long
 def test_each_topic_of_a_group_has_its_own_retry_policy(backend, backend_topic):
     other = f"{backend_topic}-other"
     backend.create_topic(other)

@@ -22,6 +22,8 @@ from tests.support.sdk.adapters import Kit, bank_of, delivered
 from tests.support.servers import MariaDb, Postgres
 from tests.support.waiting import WAIT_S
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 async def test_a_check_is_answered_from_the_database(kit: Kit, place: Broker) -> None:
     async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:

@@ -22,7 +22,7 @@ from tests.support.sdk.django import DjangoBank
 from tests.support.sdk.driver_params import MARIADB, POSTGRES
 from tests.support.waiting import WAIT_S, wait_for
 
-pytestmark = pytest.mark.usefixtures("django_project")
+pytestmark = [pytest.mark.usefixtures("django_project"), pytest.mark.sample(1, rest="long")]
 
 GROUP, TOPIC = "shop.tasks", "shop.tasks.default"
 ALL_DATABASES = pytest.mark.parametrize("alias", ["default", POSTGRES, MARIADB])
@@ -169,6 +169,7 @@ def test_a_failed_attempt_is_retried_and_atomic_undoes_it(shop: Shop, atomic: bo
     assert (shop.balance(), len(shop.jobs.calls)) == (1_000 - 100 * runs, runs)
 
 
+@pytest.mark.long
 def test_a_failed_task_is_a_dead_letter_and_only_a_redrive_runs_it_again(shop: Shop, caplog) -> None:
     result = shop.jobs.take.enqueue(failures=3)
     shop.work(ATOMIC=True, ATTEMPTS=2)
@@ -230,6 +231,7 @@ def test_a_result_is_stored_although_the_connection_broke_during_the_task(shop: 
     assert (shop.advance(0, result), result.attempts) == (["SUCCESSFUL"], 1)
 
 
+@pytest.mark.long
 def test_urgent_tasks_run_first_and_deferred_ones_at_their_time(shop: Shop) -> None:
     later = shop.jobs.double.using(run_after=timezone.now() + timedelta(days=3)).enqueue(21)
     for priority in (0, -100, 1, 100, -1, 10):

@@ -10,7 +10,7 @@ from tallymq import ConfigurationError, Tally
 from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S
 
-pytestmark = pytest.mark.usefixtures("unlogged_call_sites")
+pytestmark = [pytest.mark.usefixtures("unlogged_call_sites"), pytest.mark.sample(1, rest="long")]
 
 DEBIT = text("UPDATE account SET balance = balance - 100")
 FEE = text("UPDATE account SET balance = balance - 1")

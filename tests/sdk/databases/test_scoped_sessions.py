@@ -13,7 +13,7 @@ from tallymq import AsyncTally, Retry, Tally
 from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
-pytestmark = pytest.mark.usefixtures("unlogged_call_sites")
+pytestmark = [pytest.mark.usefixtures("unlogged_call_sites"), pytest.mark.sample(1, rest="long")]
 
 CREDIT = text("UPDATE account SET balance = balance + 1")
 REQUEST = ContextVar("request")
@@ -51,6 +51,7 @@ def test_a_failed_attempt_leaves_nothing(place, path, engine, scope):
     assert balance(path) == 1_006
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("scope", [asyncio.current_task, *BY_REQUEST])
 async def test_a_failed_async_attempt_leaves_nothing(place, path, scope):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}", connect_args={"timeout": DEADLINE_S})

@@ -8,7 +8,7 @@ from tests.support.sdk.adapter_clients import Running, client, only
 from tests.support.sdk.adapters import done, entered
 from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
 
-pytestmark = pytest.mark.usefixtures("django_project")
+pytestmark = [pytest.mark.usefixtures("django_project"), pytest.mark.sample(1, rest="long")]
 
 UNENCODABLE = {"secret": object()}
 SCRIPTS = pytest.mark.parametrize(

@@ -10,6 +10,8 @@ from tests.support.sdk.inbox import paying, restore
 from tests.support.sdk.transactions import transactions
 from tests.support.waiting import WAIT_S, wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture
 def tally(place, path):
@@ -33,6 +35,7 @@ def reasons(place, topic="orders", group="b"):
     return [each.reason.partition(":")[0] for each in place.dead_letters(topic, group)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["batch", "saga"])
 def test_a_repair_is_held_and_then_sends_or_skips_as_told(tally, place, path, repair, kind):
     saga = tally.saga("pay", [Step("payouts", group="c")], concurrency=1)

@@ -26,13 +26,14 @@ from tests.support.sdk.banks import ask
 from tests.support.sdk.inbox import on_a_node, on_both
 from tests.support.waiting import until, wait_for
 
-pytestmark = pytest.mark.usefixtures("no_waiting")
+pytestmark = [pytest.mark.usefixtures("no_waiting"), pytest.mark.sample(1, rest="long")]
 
 
 def dead(receiver):
     return {each.message.json(): each.reason for each in receiver.admin.list_dead_letters(receiver.name, receiver.name)}
 
 
+@pytest.mark.long
 @on_both
 @pytest.mark.parametrize("options", [{}, {"group_commit": 10}])
 def test_a_replay_from_before_the_pruned_point_is_reported_and_not_applied_twice(receiver, options, caplog):
@@ -76,6 +77,7 @@ def test_a_redrive_of_all_dead_letters_passes_over_those_that_may_have_been_appl
     assert receiver.admin.delete_dead_letters(receiver.name, receiver.name) == 1
 
 
+@pytest.mark.long
 @on_both
 def test_a_dead_letter_holds_the_horizon_back_so_that_a_reset_applies_it(receiver, caplog):
     receiver.rejected = {2}

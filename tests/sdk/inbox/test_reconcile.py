@@ -22,6 +22,8 @@ from tests.support.sdk import adapters
 from tests.support.sdk.inbox import on_a_node, on_both
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture(autouse=True)
 def small_pages(monkeypatch):
@@ -39,6 +41,7 @@ def unchecked(found):
     return [(each.first_offset, each.end_offset, each.messages, each.reason) for each in found.unchecked]
 
 
+@pytest.mark.long
 @on_both
 @pytest.mark.parametrize("order", [None, "key"])
 def test_repair_delivers_exactly_the_lost_messages_to_their_group_only(receiver, order):
@@ -267,6 +270,7 @@ def test_the_progress_bar_is_drawn_only_on_a_terminal_and_is_erased(receiver, is
     assert not out.getvalue()
 
 
+@pytest.mark.long
 @on_a_node
 def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare):
     ids = receiver.create().send(1, 2, 3)

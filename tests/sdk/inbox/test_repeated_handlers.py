@@ -17,6 +17,8 @@ from tests.support.sdk.banks import balance
 from tests.support.sdk.driver_params import SQLITE_ADAPTERS
 from tests.support.waiting import WAIT_S, until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
 @pytest.mark.parametrize("name", SQLITE_ADAPTERS)

@@ -34,6 +34,8 @@ from tests.support.sdk.banks import Bank, ask, balance
 from tests.support.sdk.brokers import Place
 from tests.support.waiting import until, wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 LONG_S = 40.0
 
 

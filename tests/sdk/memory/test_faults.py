@@ -81,6 +81,7 @@ def test_an_injected_fault_fires_once(place: Broker, tally: Tally, connection: s
     assert (balance(lilei), bodies(place)) == (900, ["100"])
 
 
+@pytest.mark.long
 def test_one_advance_checks_more_transactions_than_a_session_takes_at_once(place, tally, connection):
     place.stop_clock()
     for _ in range(BUDGET + 2):

@@ -238,6 +238,7 @@ def test_clients_share_a_broker_by_name_and_others_do_not() -> None:
         assert bodies(again, "t") == []
 
 
+@pytest.mark.long
 async def test_clients_of_several_loops_and_threads_share_one(place: Broker) -> None:
     got: list[str] = []
     async with AsyncTally(place.url) as reader:

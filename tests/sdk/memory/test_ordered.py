@@ -14,6 +14,8 @@ from tests.support.nodes import Cluster
 from tests.support.sdk.brokers import Memory, Place, RealNode
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture(params=["memory", "node"])
 def place(request: pytest.FixtureRequest) -> Iterator[Place]:

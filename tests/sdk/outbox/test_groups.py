@@ -14,6 +14,8 @@ from tests.support.sdk.checks import Database
 from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def test_a_key_that_waits_in_the_outbox_of_another_group_is_not_overtaken(
     cluster: Cluster, topic: str, bank: Bank

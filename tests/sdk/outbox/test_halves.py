@@ -24,7 +24,7 @@ from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, numbers_of,
 from tests.support.sdk.transactions import transactions
 from tests.support.waiting import until, wait_for
 
-pytestmark = pytest.mark.usefixtures("by_halves")
+pytestmark = [pytest.mark.usefixtures("by_halves"), pytest.mark.sample(1, rest="long")]
 
 
 @pytest.mark.long

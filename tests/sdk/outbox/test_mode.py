@@ -188,6 +188,7 @@ def test_wrong_settings_are_rejected(options, error):
         Tally("memory://", group="bank", **options)
 
 
+@pytest.mark.long
 def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(place, path, monkeypatch, caplog):
     monkeypatch.setattr(shipper, "PAUSE_S", FOR_EVER_S)
     caplog.set_level("INFO", "tallymq")

@@ -26,6 +26,8 @@ from tests.support.sdk.transactions import transactions
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.long
 def test_transactions_continue_during_an_outage_and_messages_arrive_once_in_order(tmp_path: Path, bank: Bank) -> None:
@@ -153,6 +155,7 @@ def test_the_rows_of_a_paused_topic_wait_and_hold_up_no_others(cluster, topic, b
         wait_for("the paused row", lambda: tally.admin.describe_topic(paused).messages == 1, FOR_EVER_S)
 
 
+@pytest.mark.long
 def test_many_relays_ship_each_row_once(cluster: Cluster, topic: str, bank: Bank) -> None:
     path = bank("lilei")
     put(path, "bank", *((topic, [f"key-{n % 7}", n], f"key-{n % 7}") for n in range(300)))

@@ -57,6 +57,7 @@ def test_the_oldest_rows_of_a_backlog_are_shipped_first(connection, monkeypatch,
     assert [row.number for row in lease.rows] == [1, 2, 3, 4]
 
 
+@pytest.mark.long
 def test_a_relay_pass_costs_the_same_however_many_rows_wait(connection: sqlite3.Connection) -> None:
     works = []
     for count in (FEW, MANY):

@@ -14,6 +14,8 @@ from tests.support.sdk.outbox import Seen, numbers_of, put
 from tests.support.sdk.relay import INSERT, Db, Start, every_dialect, scrape
 from tests.support.waiting import wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.long
 @pytest.mark.sample(1)

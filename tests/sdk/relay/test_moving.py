@@ -136,6 +136,7 @@ def test_ids_that_do_not_identify_their_rows_move_nothing(db: Db, ids: tuple[str
     assert [db.count(each) for each in ("outbox", "tallymq_outbox", "tallymq_rejected")] == [2, 0, 0]
 
 
+@pytest.mark.long
 @every_dialect
 def test_bad_rows_are_set_aside_whole_and_can_be_corrected(db: Db) -> None:
     db.do(

@@ -39,6 +39,7 @@ def stuck(world):
     return f"sqlite:///{world.shop_path}"
 
 
+@pytest.mark.long
 def test_list_and_show(saga, stuck, monkeypatch):
     listed = [(each["id"], each["state"], each["waits_for"]) for each in saga("list", stuck, "-o", "json").data]
     assert listed == [("bad", "stuck", "a.undo"), ("good", "done", None)]
@@ -60,6 +61,7 @@ def test_list_and_show(saga, stuck, monkeypatch):
     assert "account closed" in saga("show", "bad").out
 
 
+@pytest.mark.long
 def test_mistakes_get_their_exit_codes(saga, stuck, world):
     other = world.shop.saga("other", [step("a")])
     with contextlib.closing(sqlite3.connect(world.shop_path)) as db, world.shop.transaction(db) as tx:

@@ -11,6 +11,8 @@ from tests.support.sdk.sagas import HOUR_S, step
 from tests.support.traces import recorded
 from tests.support.waiting import WAIT_S
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("mode", ["half", "outbox"])

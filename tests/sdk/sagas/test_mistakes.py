@@ -13,6 +13,8 @@ from tests.support.sdk.adapters import SUBTRACT
 from tests.support.sdk.banks import ask, balance
 from tests.support.sdk.sagas import ONCE, REPLIES, awaiting, step
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.mark.parametrize(
     ("mistake", "text"),
@@ -96,6 +98,7 @@ def test_a_result_that_cannot_be_sent_fails_the_step(world, result, text):
     assert text in world.finished[0].reason
 
 
+@pytest.mark.long
 def test_malformed_commands_and_replies_become_dead_letters(world):
     world.declare(step("a"))
     world.start()

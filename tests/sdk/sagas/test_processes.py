@@ -17,6 +17,8 @@ from tests.support.sdk.driver_params import ONE_EACH
 from tests.support.sdk.sagas import HOUR_S, ONCE, REPLIES, awaiting, step
 from tests.support.waiting import WAIT_S, wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def deploy(world, *callbacks, **options):
     """Start another process of the starter, which from now on starts the sagas."""
@@ -36,6 +38,7 @@ def declining(world):
     return world
 
 
+@pytest.mark.long
 def test_a_process_without_callbacks_leaves_the_replies_to_a_worker_that_is_down(declining):
     deploy(declining, "failed").close()
     deploy(declining)
@@ -80,6 +83,7 @@ def test_the_first_worker_refunds_the_sagas_that_ended_before_it_once(request, t
     assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == [("failed",)]
 
 
+@pytest.mark.long
 def test_a_running_process_makes_way_for_a_worker_that_starts_later(declining):
     web = deploy(declining)
     for _ in range(4):
@@ -122,6 +126,7 @@ def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare):
     assert (declining.progress.state, declining.ends) == ("failed", [])
 
 
+@pytest.mark.long
 def test_a_starter_without_the_barrier_table_ends_its_sagas_and_a_worker_refunds_them(declining, caplog, monkeypatch):
     monkeypatch.setattr(replies, "REPEAT_S", 0)
     ask(declining.shop_path, "DROP TABLE tallymq_barrier")
@@ -219,6 +224,7 @@ def test_a_reply_that_waits_for_another_attempt_beats_the_timer(world, has_key):
     assert (world.progress.state, world.ends, world.place.messages("a.undo")) == ("done", ["done"], [])
 
 
+@pytest.mark.long
 def test_timers_share_their_scans_of_a_backlog_and_each_finds_its_own_reply(world, monkeypatch):
     read, reply_of = [], timers.reply_of
     monkeypatch.setattr(timers, "reply_of", lambda message: read.append(message.id) or reply_of(message))

@@ -61,6 +61,7 @@ def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(requ
     assert [letter.reason[:14] for letter in place.dead_letters("a", "stock")] == ["barrier pruned"]
 
 
+@pytest.mark.long
 def test_a_saga_that_outlives_its_barrier_gets_stuck_until_the_barrier_is_back(world):
     world.errors = {"b": Decline()}
     world.declare(step("a"), step("b", group="other"))
@@ -78,6 +79,7 @@ def test_a_saga_that_outlives_its_barrier_gets_stuck_until_the_barrier_is_back(w
     assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
 
 
+@pytest.mark.long
 def test_a_backlog_on_another_topic_keeps_the_barriers(world):
     world.errors = {"b": Decline()}
     world.declare(step("a"), step("b"))

@@ -8,6 +8,8 @@ import pytest
 from tallymq import Decline
 from tests.support.sdk.sagas import REPLIES, step
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def back_up(path):
     """Return a function that restores the database to its present state."""

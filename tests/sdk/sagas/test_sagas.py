@@ -10,6 +10,8 @@ from tests.support.sdk.banks import ask
 from tests.support.sdk.sagas import HOUR_S, REPLIES, step
 from tests.support.waiting import WAIT_S, wait_for
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def test_steps_run_in_order_and_see_the_earlier_results(world):
     world.results = {"a": {"reservation": "预订"}}
@@ -35,6 +37,7 @@ def test_a_declined_step_has_no_effect_and_the_earlier_ones_are_compensated_in_r
     assert world.place.dead_letters("d", "stock") == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("error", "reason"),
     [(KeyError("x"), "KeyError: 'x'"), (Reject("bad"), "bad"), (RetryLater(1, "busy"), "RetryLater: busy")],
@@ -88,6 +91,7 @@ def test_a_repeated_reply_does_not_count_for_the_next_step(world):
     assert (world.effects, world.ends) == (["a", "b"], ["done"])
 
 
+@pytest.mark.long
 def test_a_replay_of_commands_and_replies_changes_nothing(world):
     world.errors = {"b": Decline()}
     world.declare(step("a"), step("b"))
@@ -101,6 +105,7 @@ def test_a_replay_of_commands_and_replies_changes_nothing(world):
     assert (world.effects, world.ends) == (["a", "a.undo"], ["failed"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("error", [KeyError("x"), Decline("no")])
 @pytest.mark.parametrize("repair", ["retry", "redrive"])
 def test_a_compensation_that_fails_leaves_the_saga_stuck_until_it_is_repeated(world, caplog, error, repair):
@@ -147,6 +152,7 @@ def test_a_callback_that_keeps_raising_leaves_the_saga_stuck(world, callback):
     assert (world.progress.state, world.ends) == (callback, [callback])
 
 
+@pytest.mark.long
 def test_confirmations_follow_all_actions_and_are_never_compensated(world):
     world.errors = {"b.confirm": Decline("no")}
     world.declare(step("a", confirm="a.confirm"), step("b", confirm="b.confirm"), step("c"))

@@ -8,6 +8,8 @@ from tallymq import Reject
 from tallymq.sink.running import log_risks
 from tests.support.sdk.sink import on, running
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture
 def db(sink_databases, product):

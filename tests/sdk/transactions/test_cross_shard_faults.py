@@ -203,6 +203,7 @@ def test_what_was_stored_and_went_by_the_outbox_too_is_visible_once(broker: Faul
     assert (states.count("rolled back"), set(states), balance(lilei)) == (3, {"rolled back"}, 900)
 
 
+@pytest.mark.long
 def test_more_half_batches_than_one_transaction_may_have_are_refused_before_any_is_sent(
     broker: Broker, lilei: Path
 ) -> None:

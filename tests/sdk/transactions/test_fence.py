@@ -20,6 +20,8 @@ from tests.support.sdk.checks import ID, Database, begin, make_tables
 from tests.support.servers import MariaDb
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 OTHER = "f" * 32
 
 

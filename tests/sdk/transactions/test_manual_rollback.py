@@ -21,6 +21,8 @@ from tests.support.sdk.driver_params import POSTGRESQL_ADAPTERS, SQLITE_ADAPTERS
 from tests.support.sdk.statements import AFTER, TAKE
 from tests.support.waiting import WAIT_S
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 CONNECTION = "sqlalchemy-connection-"
 AUTOCOMMIT = "psycopg-autocommit"
 NAMES = [

@@ -8,6 +8,7 @@ from tests.support.service.running import SECONDS, running
 from tests.support.waiting import until
 
 
+@pytest.mark.long
 @pytest.mark.needs_nginx
 async def test_a_goaway_ends_no_subscription_and_strands_no_delivery(tmp_path, caplog):
     caplog.set_level("INFO", "tallymq")

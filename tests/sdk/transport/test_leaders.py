@@ -18,6 +18,8 @@ from tests.support.sdk.fake_nodes import NEVER_S, Knowing, Member, serving
 from tests.support.tcp_proxy import TcpProxy
 from tests.support.waiting import DEADLINE_S, until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @dataclass
 class Pair:

@@ -101,6 +101,7 @@ def test_as_many_handlers_run_at_once_as_was_asked_and_no_more(cluster: Cluster,
     assert most == 4
 
 
+@pytest.mark.long
 def test_closing_while_32_threads_publish_leaves_no_waiter_and_no_thread(cluster: Cluster, topic: str) -> None:
     others = set(threading.enumerate())
     tally = Tally(cluster.url)

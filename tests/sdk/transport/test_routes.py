@@ -28,6 +28,8 @@ from tests.support.sdk.fake_nodes import Knowing, serving
 from tests.support.service.running import Running, running
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 @pytest.fixture
 async def others(tmp_path: Path) -> AsyncIterator[Running]:

@@ -31,6 +31,7 @@ async def publish_all(tally: AsyncTally, sizes: list[int], key: str = "") -> lis
     return await asyncio.gather(*calls, return_exceptions=True)
 
 
+@pytest.mark.long
 async def test_only_the_message_that_exceeds_the_limit_fails_and_its_error_names_the_limit(tmp_path):
     async with behind_nginx(tmp_path, "1m") as tally:
         # On a new stream nginx answers 413. On one that has had replies, it can only reset the stream.
@@ -46,6 +47,7 @@ async def test_only_the_message_that_exceeds_the_limit_fails_and_its_error_names
     assert sorted(receipt.offset for receipt in results) == list(range(41))
 
 
+@pytest.mark.long
 async def test_a_batch_that_exceeds_the_limit_is_split(tmp_path):
     async with behind_nginx(tmp_path, "32k") as tally:
         results = await publish_all(tally, [10_000] * 20, key="one")

@@ -23,6 +23,8 @@ from tests.support.service.running import error_info, running
 from tests.support.service.tls import HOUR_AGO_MS, der_of, route
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 def operation(number, text):
     """Parse KIND NODE[>BY] STAGE. Operation N begins at 10 N and ends at 10 N + 5."""

@@ -29,6 +29,8 @@ from tests.support import certificates
 from tests.support.command_line import read_settings
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 FORMAT = (Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 

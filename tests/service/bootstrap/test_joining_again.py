@@ -22,6 +22,7 @@ from tests.support.command_line import read_settings
 from tests.support.ports import free_port
 
 
+@pytest.mark.long
 def test_a_removed_node_reports_it_and_does_not_start(
     tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
 ) -> None:

@@ -16,6 +16,8 @@ from tallymq.service.config.loading import load
 from tallymq.service.server.node_program import run
 from tests.support.certificates import Authority
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 TOKEN = Token("node-4", bytes(32), b"", is_tls=False).text
 SERVER = "--set server_certificate=certs/node-1.pem --set server_key="
 PEER = "--set peer_certificate=certs/node-1.pem --set peer_key=certs/node-1-key.pem --set peer_ca=certs/ca.pem"

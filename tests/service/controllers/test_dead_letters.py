@@ -134,6 +134,7 @@ async def total(node: Running) -> int:
     return sum((await counted(node)).values())
 
 
+@pytest.mark.long
 async def test_a_transactions_dead_letter_is_kept_and_each_expiry_is_announced(instant: Running) -> None:
     await instant.create_topic(TOPIC, QUEUES)
     await give_up_on_transaction(instant)
@@ -214,6 +215,7 @@ def test_the_default_that_joining_wrote_into_a_file_is_no_explicit_setting(tmp_p
     assert is_explicit("dead_letters_kept_ms = 1209600000")
 
 
+@pytest.mark.long
 async def test_a_dead_letter_keeps_only_its_own_record_in_the_log(tmp_path: Path) -> None:
     async with running(tmp_path, instant=False, shards="1") as node, client(node) as tally:
         await node.create_topic(TOPIC, 1)
@@ -331,6 +333,7 @@ async def test_they_can_be_kept_forever(tmp_path: Path) -> None:
         assert await counted(node) == {0: 1}
 
 
+@pytest.mark.long
 async def test_an_operator_deletes_what_was_there_when_it_was_counted(node: Running) -> None:
     await node.create_topic(TOPIC, QUEUES)
     await give_up(node, 2, 3)

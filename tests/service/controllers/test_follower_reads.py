@@ -17,6 +17,8 @@ from tests.support.service.remote_shards import answer, answers, asked
 from tests.support.service.running import SECONDS, Running, error_info
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 async def followed(node: Running) -> messaging_pb2.HalfBatch:
     """Prepare a half, then make another node the leader of its shard."""

@@ -20,6 +20,8 @@ from tallymq.txn.queries import lookup
 from tests.support.service.running import SECONDS, Running, batch, bodies
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 OTHERS = 20
 
 
@@ -99,6 +101,7 @@ async def test_a_group_is_described_without_the_queues_of_other_topics(instant: 
     assert {*of_others(reads)} <= {keys.topic_key("other-7"), keys.queue_key("other-7", 0)}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("number", [0, 2, 9, OTHERS - 1])
 async def test_a_groups_positions_are_found_without_reading_all_groups_of_a_queue(
     instant: Running, reads: Counter[bytes], monkeypatch: pytest.MonkeyPatch, number: int

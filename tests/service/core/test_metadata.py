@@ -15,6 +15,8 @@ from tallymq.txn.queries import lookup
 from tests.support.service.running import SECONDS, Running, error_info
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 A = admin_pb2
 TOPIC, GROUP = "transfers", "bank-b"
 SETTINGS = PutGroup(GROUP, 16, 30_000, 1_000, 300_000)

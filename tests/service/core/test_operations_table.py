@@ -232,6 +232,7 @@ async def test_calls_by_id_are_authorized_again_for_what_they_find(instant, monk
     assert instant.state() == before
 
 
+@pytest.mark.long
 def test_only_decide_transaction_can_build_a_command_with_operator_rights() -> None:
     """The state machine grants those rights by the prefix of `decided_by`, so no client text may start that field."""
     others, forcing = 0, []

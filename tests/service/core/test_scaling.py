@@ -41,6 +41,7 @@ async def error_of(call):
     return error_info(raised.value).reason
 
 
+@pytest.mark.long
 async def test_new_topics_and_queues_go_to_the_emptiest_shards_also_after_a_restart(tmp_path):
     async with running(tmp_path, instant=False, shards="2", spread_queues="false") as node:
         topics = await asyncio.gather(node.create_topic("a", 2), node.create_topic("b", 2))

@@ -15,6 +15,8 @@ from tallymq.service.fronts.grpc.calls import Writer
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.txn.model.outcomes import Done
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 class Taking:
     """A connection that accepts every write."""

@@ -64,6 +64,7 @@ def test_the_registry_names_every_package_with_the_subjects_of_its_operations():
         assert {each.name.rpartition(".")[0] for each in rows} == set(feature.subjects)
 
 
+@pytest.mark.long
 async def test_a_mirror_that_another_node_created_runs_at_once_and_after_a_restart(tmp_path):
     async def read(node, count):
         request = broker_pb2.BroadcastRequest(topic="t", start_at_earliest=True, max_messages=9, wait_ms=100)

@@ -96,6 +96,7 @@ async def test_calls_that_have_arrived_begin_in_the_same_loop_iteration() -> Non
     assert together > 1
 
 
+@pytest.mark.long
 async def test_each_of_many_more_calls_at_once_gets_its_own_answer() -> None:
     async with serving(Echo()) as (_, call):
         bodies = [b"%d" % number for number in range(20 * CALLS_AHEAD)]

@@ -25,6 +25,8 @@ from tests.support.service.running import SECONDS, Running, batch, bodies, error
 from tests.support.service.streams import Deaf
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 M = messaging_pb2
 
 

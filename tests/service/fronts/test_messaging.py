@@ -118,6 +118,7 @@ async def test_a_stream_carries_publishes_halves_and_decisions(node: Running) ->
     assert await visible(node) == ["p", "a", "c"]
 
 
+@pytest.mark.long
 async def test_all_frames_of_a_stream_are_answered_despite_the_in_flight_limit(instant_small: Running) -> None:
     await instant_small.create_topic(queue_count=1)
     stream = instant_small.messaging.Produce()

@@ -6,6 +6,8 @@ from tallymq.proto import admin_pb2, broker_pb2, messaging_pb2
 from tests.service.core.simple.calls import message, prepare, receive, send
 from tests.support.service.running import SECONDS, running
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 MARK = "MARK"
 CASES = {
     "long": ("é" * 600, b"", "é" * 510 + "\u2026"),

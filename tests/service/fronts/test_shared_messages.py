@@ -17,6 +17,8 @@ from tests.support.service.access import ROOT, Secured, grants
 from tests.support.service.consuming import Subscriber, publish, texts_of, visible
 from tests.support.service.running import SECONDS, Running, batch, bodies, running
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 M = messaging_pb2
 
 

@@ -13,6 +13,8 @@ from grpc_reflection.v1alpha import reflection_pb2
 
 from tests.support.service.running import SECONDS, Running, error_info
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 HEALTH = "/grpc.health.v1.Health/"
 REFLECTION = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"
 SERVING = health_pb2.HealthCheckResponse.SERVING

@@ -48,6 +48,7 @@ async def rejection(node, /, **options):
     return str(caught.value)
 
 
+@pytest.mark.long
 async def test_only_a_gateway_certificate_of_the_clusters_authority_is_accepted(strict, made, own, stranger):
     serving, client = as_server(own, client_ca=made.path), made.issue("ann")
     as_client = {"upstream_ca": str(made.path), "upstream_certificate": str(client.certificate)}
@@ -143,6 +144,7 @@ async def test_a_gateway_beyond_the_limit_waits_for_a_free_place(tmp_path):
         await second.stop(grace_s=0)
 
 
+@pytest.mark.long
 async def test_unfinished_handshakes_are_limited_and_do_not_keep_a_gateway_out(instant, monkeypatch):
     monkeypatch.setattr("tallymq.service.gateway.acceptor.HANDSHAKE_S", 10 * SECONDS)
     silent = [instant.channel.stream_stream(f"/{SERVICE}/{PLAIN_METHOD}")() for _ in range(HANDSHAKES_MAX + 3)]

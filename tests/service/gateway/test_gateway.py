@@ -43,6 +43,7 @@ async def error_name(call):
     return error_info(caught.value).reason
 
 
+@pytest.mark.long
 async def test_it_waits_for_its_cluster_and_is_healthy_only_while_it_reaches_it(tmp_path, monkeypatch):
     monkeypatch.setattr(gateway_module, "QUIET_S", 0.1)
     address, reasons = f"127.0.0.1:{free_port()}", []
@@ -88,6 +89,7 @@ async def test_a_topic_that_is_created_again_elsewhere_leaves_the_cache(instant,
     assert len((await forwarding.topic(Principal(), "transfers")).queue_shards) == 3
 
 
+@pytest.mark.long
 async def test_megabytes_of_records_pass_in_both_directions(instant, through):
     await instant.create_topic()
     records = bodies(*["x" * 1_000_000] * 4)

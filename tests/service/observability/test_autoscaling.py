@@ -32,6 +32,7 @@ def assert_lag(folder, pages, expected):
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
 
+@pytest.mark.long
 async def test_the_query_gives_one_number_for_all_topics_of_the_group(instant, tmp_path):
     metrics = instant.node.parts.core.metrics
     assert_lag(tmp_path, [metrics.page()], 0)

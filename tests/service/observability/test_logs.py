@@ -27,6 +27,7 @@ def on_full_disk() -> io.TextIOWrapper:
     return io.TextIOWrapper(Path("/dev/full").open("wb", buffering=0), write_through=True)
 
 
+@pytest.mark.long
 def test_a_full_disk_under_the_log_ends_no_work() -> None:
     program = (
         "import structlog; from tallymq.service.observability import logs; logs.set_up('info'); "

@@ -24,6 +24,8 @@ from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import cross_shard, lookup
 from tests.support.view import Shard
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 NAMES = [f"n{number}" for number in range(1, 8)]
 SECRETS = (b"a", b"b")
 UNENDED = (OperationStage.RUNNING, OperationStage.CANCELLING)

@@ -1,5 +1,6 @@
 """A draft reads its own writes and returns them as effects."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -24,6 +25,7 @@ def key_of(number: int) -> bytes:
     return bytes((65, number))
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.sampled_from(("put", "delete", "write")), NUMBERS, NUMBERS, st.integers(0, 5))))
 def test_ranges_see_the_changes_of_the_entry(steps: list[tuple[str, int, int, int]]) -> None:
     """Compare with a dict. Each step puts or deletes a range of keys, or writes out the changes so far."""

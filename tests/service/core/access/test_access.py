@@ -34,6 +34,8 @@ from tests.support.service.broker import OPTIONS, QueueSink, batches
 from tests.support.service.running import SECONDS
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 PRODUCER = ("publish topic orders", "decide producer_group shop")
 CONSUMER = ("consume topic orders", "consume consumer_group readers")
 

@@ -133,6 +133,7 @@ async def every_page(node: Running, **asked: object) -> list[list[admin_pb2.Tran
     return pages
 
 
+@pytest.mark.long
 async def test_pages_have_no_gaps_or_duplicates(instant: Running) -> None:
     await instant.create_topic(queue_count=1)
     for sequence in (1, 2, 3):

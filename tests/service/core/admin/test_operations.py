@@ -26,6 +26,8 @@ from tests.support.certificates import Authority
 from tests.support.service.membership import NAMES, add, of_three, refused
 from tests.support.service.running import SECONDS, Running, error_info, running
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 A = admin_pb2
 
 

@@ -22,6 +22,7 @@ async def update(node, name=GROUP, topic="", **options):
     await node.admin.UpdateGroup(request, timeout=SECONDS)
 
 
+@pytest.mark.long
 async def test_resuming_and_resetting_wake_a_subscriber(node):
     await node.create_topic(queue_count=4)
     await update(node, paused=True)

@@ -249,6 +249,7 @@ async def test_a_lagging_replica_does_not_free_a_name_too_early(instant: Running
     assert queue_infos(node) == []
 
 
+@pytest.mark.long
 async def test_a_topic_can_be_created_and_deleted_repeatedly(node: Running) -> None:
     for sequence in range(1, 4):
         await node.create_topic(TOPIC, QUEUES)

@@ -88,6 +88,7 @@ class Hung(Deaf):
         return await asyncio.get_running_loop().create_future()
 
 
+@pytest.mark.long
 async def test_stalled_consumers_share_a_memory_limit_and_are_disconnected(
     instant: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import google_crc32c
 import grpc
+import pytest
 
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.raftlog.errors import NotLeader, Overloaded
@@ -246,6 +247,7 @@ async def test_leases_follow_when_the_shard_is_led_here_again(instant: Running) 
     subscriber.stream.cancel()
 
 
+@pytest.mark.long
 async def test_settings_given_by_an_operator_stand_though_a_consumer_comes_at_the_same_time(node: Running) -> None:
     await node.create_topic(queue_count=4)
     names = [f"bank-{number}" for number in range(30)]
@@ -289,6 +291,7 @@ async def test_a_dispatcher_pauses_after_a_rejection_and_then_serves(instant: Ru
     subscriber.stream.cancel()
 
 
+@pytest.mark.long
 async def test_a_late_consumers_window_shrinks_and_grows_again(node: Running) -> None:
     await node.create_topic(queue_count=1)
     await publish(node, *[f"m{number}" for number in range(300)])

@@ -81,6 +81,7 @@ async def test_a_limited_number_of_dispatchers_wake_per_loop_iteration(
     assert len(set(given)) == GROUPS
 
 
+@pytest.mark.long
 async def test_a_queue_with_a_long_backlog_does_not_keep_a_consumer_from_the_others(instant: Running) -> None:
     await instant.create_topic(queue_count=4)
     for queue in range(4):

@@ -66,6 +66,7 @@ def hold_leases(shard):
     return answer
 
 
+@pytest.mark.long
 async def test_released_messages_go_to_a_waiting_consumer_in_the_same_attempt(node):
     await one_queue(node)
     await publish(node, "a", "b")
@@ -99,6 +100,7 @@ async def test_of_an_expired_lease_only_the_message_whose_attempt_began_is_given
     await until(lambda: [each.offset for each in lookup.dead_letters(shard.view, GROUP, TOPIC, 0, -1, 9)] == [1])
 
 
+@pytest.mark.long
 async def test_a_message_that_cannot_be_read_is_not_refunded_forever(instant):
     shard = await one_queue(instant)
     await instant.admin.PutGroup(admin_pb2.PutGroupRequest(name=GROUP, settings={"attempts_max": 1}))

@@ -53,6 +53,7 @@ async def test_idle_fetches_share_one_watch_and_are_served_oldest_first(broker, 
     await until(lambda: watches(instant) == 0 and not broker._pollers)
 
 
+@pytest.mark.long
 async def test_messages_wake_only_as_many_consumers_as_they_need(broker, instant, monkeypatch):
     monkeypatch.setattr(poller, "WATCH_MS", 60_000)
     polls = [fetch(broker, 1, consumer=number) for number in range(1, 41)]

@@ -37,6 +37,7 @@ async def reason_of_end(stream):
     return error_info(raised.value).reason
 
 
+@pytest.mark.long
 async def test_every_watcher_gets_a_change_and_learns_how_many_they_are(instant):
     streams = [await watching(instant) for _ in range(route_feed.WRITES_AT_ONCE + 1)]
     cluster = instant.node.parts.cluster

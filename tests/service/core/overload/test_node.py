@@ -69,6 +69,7 @@ async def test_a_standing_queue_begins_one_episode_that_ends_by_itself(instant, 
     assert [each["event"] for each in logs] == ["node is overloaded", "overload has ended"]
 
 
+@pytest.mark.long
 async def test_the_retry_time_reaches_grpc_and_http_through_a_gateway(instant, tally, monkeypatch):
     overload(instant, monkeypatch, policy.Stage.SHED_BULK)
     await tally.admin.update_topic("normal", max_rate=1)

@@ -24,6 +24,7 @@ def records(sizes: list[int]) -> list[messaging_pb2.Record]:
     return [M.Record(body=bytes([number % 251]) * size) for number, size in enumerate(sizes)]
 
 
+@pytest.mark.long
 @given(SIZES, st.data())
 def test_a_slice_is_exactly_the_chosen_records(sizes: list[int], data: st.DataObject) -> None:
     made = records(sizes)
@@ -53,6 +54,7 @@ def test_a_batch_delivered_message_by_message_is_parsed_once() -> None:
     assert Watched.looks == 500
 
 
+@pytest.mark.long
 @given(SIZES)
 def test_a_batch_as_clients_make_it_passes_and_its_size_is_foreseen(sizes: list[int]) -> None:
     made = frames_pb2.Batch.FromString(batch("t", records(sizes)).SerializeToString())

@@ -140,6 +140,7 @@ async def test_the_first_releases_sdk_gets_one_message_of_a_key_at_a_time_from_a
     assert {each.queue: each.count for each in deliveries} == counts
 
 
+@pytest.mark.long
 async def test_an_unreadable_message_holds_back_later_ones_of_its_key(instant: Running) -> None:
     await make_ordered_topic(instant)
     key, other = keys_of_queue(0, 2)

@@ -71,6 +71,7 @@ async def test_a_connection_beyond_the_quota_can_only_decide(instant, made, thro
         assert (await ask(excess, PUBLISH)).HasField("publish")
 
 
+@pytest.mark.long
 async def test_a_consumer_warns_of_the_quota_and_starts_once_a_connection_is_free(instant, caplog):
     await admin_of(instant.node.parts.broker).tenants.create_tenant(SYSTEM, "acme", {"connections": 1})
     await instant.create_topic("acme/t", 1)

@@ -13,6 +13,8 @@ from tests.service.core.identity.support import Users
 from tests.support.operations import admin_of
 from tests.support.service.broker import prepare
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 OTHER = Principal("acme-2/eve")
 
 

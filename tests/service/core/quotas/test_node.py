@@ -25,6 +25,8 @@ from tests.support.service.broker import prepare
 from tests.support.service.running import SECONDS, batch, bodies, error_info, running
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 BOB = Principal("acme/bob")
 
 
@@ -305,6 +307,7 @@ async def test_concurrent_creations_do_not_exceed_the_quota_on_topics(instant, a
     await instant.create_topic("acme-2/t", 1)
 
 
+@pytest.mark.long
 async def test_a_cluster_without_tenants_measures_nothing(instant, acme):
     await instant.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="acme/t"))
     await instant.admin.DeleteTenant(admin_pb2.DeleteTenantRequest(name="acme"))

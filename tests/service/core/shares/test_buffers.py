@@ -5,6 +5,7 @@ import sys
 from contextlib import suppress
 
 import grpc
+import pytest
 from h2.connection import H2Connection
 from h2.events import PingAckReceived
 
@@ -38,6 +39,7 @@ async def unread_calls(server, tenant, count):
     return [read(read_of(tenant).SerializeToString(), **server.options(tenant)) for _ in range(count)]
 
 
+@pytest.mark.long
 async def test_a_tenant_that_reads_no_replies_gets_no_more_messages_but_can_acknowledge(node_server):
     server, pool = node_server, node_server.core.pools.reply_bytes
     channel, acme = await server.channel(), server.options("acme")
@@ -70,6 +72,7 @@ async def test_a_tenant_that_reads_no_replies_gets_no_more_messages_but_can_ackn
     await until(lambda: pool.used == 0)
 
 
+@pytest.mark.long
 async def test_growth_under_the_alarm_closes_the_connections_of_the_tenant_with_most_calls(
     node_server, gateway_server, monkeypatch
 ):
@@ -115,6 +118,7 @@ async def send_partly(server, size):
     return reader
 
 
+@pytest.mark.long
 async def test_growth_under_the_alarm_brings_partly_sent_messages_within_the_byte_budget(
     node_server, gateway_server, monkeypatch
 ):

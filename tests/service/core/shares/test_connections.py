@@ -32,6 +32,7 @@ def client(server, caller):
     return AsyncTally(f"tally://{server.address}", credential=server.keys[caller])
 
 
+@pytest.mark.long
 async def test_the_connections_of_all_servers_and_protocols_are_listed_and_closed(node_server, gateway_server):
     node, gateway = node_server, gateway_server
     request = broker_pb2.ReceiveRequest(topic="acme/t", consumer_group="acme/g", wait_ms=50_000)
@@ -73,6 +74,7 @@ async def test_the_connections_of_all_servers_and_protocols_are_listed_and_close
     assert neighbour.get_state() == grpc.ChannelConnectivity.READY
 
 
+@pytest.mark.long
 async def test_the_console_lists_and_closes_a_connection(node_server):
     http, admin = node_server.http, node_server.headers("admin")
     device = await (await Raw.open(node_server.mqtt_port)).connect("<b>", key=node_server.keys["acme"].split(":"))
@@ -88,6 +90,7 @@ async def test_the_console_lists_and_closes_a_connection(node_server):
     device.close()
 
 
+@pytest.mark.long
 async def test_a_crowded_grpc_port_loses_silent_connections_and_those_of_the_busiest_tenant(
     node_server, gateway_server
 ):

@@ -33,6 +33,7 @@ def publish(server, tenant, body=b"x"):
     return server.http.send(f"POST /v1/topics/{tenant}/t/messages", data=body, headers=server.headers(tenant))
 
 
+@pytest.mark.long
 async def test_a_caller_without_a_valid_credential_is_answered_before_it_sends_its_request(node_server, gateway_server):
     await until(lambda: gateway_server.core.standing.turns_away(Principal()))
     for server in (node_server, gateway_server):
@@ -83,6 +84,7 @@ async def test_few_calls_of_strangers_are_read_at_a_time_and_a_burst_of_health_c
     await asyncio.wait(codes)
 
 
+@pytest.mark.long
 async def test_long_polls_of_one_tenant_lock_out_neither_a_neighbour_nor_an_administrator(node_server, gateway_server):
     for server in (node_server, gateway_server):
         await server.http.ok("GET /v1/users", headers=server.headers("admin"))

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from tallymq.proto import admin_pb2
 from tests.service.core.simple.calls import ack, extend, failure, keyed, message, receive, receive_all, release, send
 from tests.support.service.running import SECONDS
@@ -30,6 +32,7 @@ async def test_a_release_uses_no_attempt(node, stub):
     assert await failure(ack(stub, leased)) == ("LEASE_LOST", True)
 
 
+@pytest.mark.long
 async def test_a_message_that_kills_a_simple_consumer_is_the_only_dead_letter(node, stub):
     await allow_one_attempt(node)
     await send(stub, *keyed(10))

@@ -26,6 +26,7 @@ async def read_all(stub, count):
     return found
 
 
+@pytest.mark.long
 async def test_bodies_that_outgrow_a_reply_come_in_later_ones_without_using_attempts(node, stub):
     bodies = [bytes([number]) * 900_000 for number in range(6)] + [b"small", b"x" * RECORD_BYTES_MAX]
     headers = [{"name": "h", "value": b"v" * 32_000}]

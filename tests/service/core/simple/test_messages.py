@@ -65,6 +65,7 @@ async def test_a_send_spans_topics_and_shards_and_a_delayed_message_waits(node, 
     assert bodies_by_id(await receive(stub, "mail")) == {sent.message_ids[-1]: b"now"}
 
 
+@pytest.mark.long
 async def test_keyless_messages_spread_from_call_to_call(stub):
     for _ in range(100):
         await send(stub, message())

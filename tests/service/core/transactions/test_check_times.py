@@ -80,6 +80,7 @@ async def test_an_unknown_answer_is_followed_by_a_check_within_ten_seconds(
     await producer.leave()
 
 
+@pytest.mark.long
 async def test_after_a_day_away_a_producer_that_returns_resolves_all_it_left_in_ten_seconds(
     instant_eager: Running, tmp_path: Path
 ) -> None:

@@ -223,6 +223,7 @@ async def test_a_listing_is_read_page_by_page_without_gap_or_repetition(node: Ru
     assert seen == [id_of(position, sequence=sequence) for sequence in range(1, 4) for position in range(3)]
 
 
+@pytest.mark.long
 async def test_a_half_whose_bytes_are_damaged_does_not_keep_others_from_being_checked(instant_eager: Running) -> None:
     node = instant_eager
     await node.create_topic(queue_count=1)

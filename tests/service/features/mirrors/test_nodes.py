@@ -114,6 +114,7 @@ async def test_a_mirror_waits_for_its_suspended_owner_and_needs_a_new_one_after_
     await copied(tokyo, 2)
 
 
+@pytest.mark.long
 async def test_copies_do_not_return_and_a_header_makes_no_origin(paris, tokyo):
     await mirror(tokyo, paris)
     await mirror(paris, tokyo)
@@ -174,6 +175,7 @@ async def test_a_blocked_mirror_shows_its_lag_and_alerts_until_it_resumes(paris,
     assert await texts(tokyo) == ["a", "b"]
 
 
+@pytest.mark.long
 async def test_a_rejected_mirror_changes_nothing(paris, tokyo):
     await paris.admin.CreateTopic(pb.CreateTopicRequest(name="keyed", settings={"order": pb.TOPIC_ORDER_KEY}))
     await paris.create_topic("added", 1)
@@ -207,6 +209,7 @@ def test_a_credential_leaves_the_machine_only_over_tls():
         checked_mirror(Mirror("m", "", ("localhost:7070", "paris.invalid:7070"), ("t",)), Login(KEY))
 
 
+@pytest.mark.long
 async def test_mutual_tls_verifies_the_source_and_stores_the_key_encrypted(tmp_path, tokyo):
     authority, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other")
     server, client = authority.issue("node-1"), authority.issue("tokyo")

@@ -21,6 +21,8 @@ from tallymq.txn.queries.epoch import EpochState
 from tests.support.txn.commands import batch
 from tests.support.view import Shard
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 
 class Site(Shard):
     """A key-ordered topic with one stream. A message is (instance, sequence), and its instance is also its key."""

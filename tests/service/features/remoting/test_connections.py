@@ -59,6 +59,7 @@ async def test_a_bad_frame_closes_only_its_connection_and_an_unknown_request_non
     await client.fill(b"still served")
 
 
+@pytest.mark.long
 async def test_no_request_with_missing_or_extreme_fields_is_an_internal_error(client):
     fields = {"topic": "orders", "b": "orders", "originTopic": "orders", "consumerGroup": "g", "group": "g"}
     numbers = ["queueId", "queueOffset", "maxMsgNums", "commitOffset", "timestamp", "offset", "delayLevel", "sysFlag"]

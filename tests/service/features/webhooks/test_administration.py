@@ -120,6 +120,7 @@ async def test_a_webhook_has_the_grants_and_quotas_of_its_owner(hooks, receiver)
     assert (seen.webhook.url, "whsec_" in repr(seen)) == (f"http://{receiver.address}", False)
 
 
+@pytest.mark.long
 async def test_a_webhook_waits_for_its_suspended_owner_and_does_not_revive_for_a_successor(hooks, receiver):
     access, reading = hooks.admin.access, [Grant("consume", "topic", "orders")]
     await access.add_grants(SYSTEM, "ann", reading)

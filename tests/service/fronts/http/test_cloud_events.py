@@ -11,6 +11,8 @@ from cloudevents.core.v1.event import CloudEvent
 
 from tests.service.fronts.http.client import Http
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 PUBLISH = "POST /v1/topics/orders/messages"
 ATTRIBUTES = {
     "specversion": "1.0",

@@ -66,6 +66,7 @@ async def test_where_a_proxy_changes_the_host_only_the_browser_can_vouch_for_an_
                 assert (await http.send("GET /v1/topics", headers=headers)).status == status, headers
 
 
+@pytest.mark.long
 async def test_the_api_needs_tls_and_a_certificate_where_scrapers_need_neither(tmp_path: Path, made: Authority) -> None:
     async with http_node(tmp_path, operators="alice", **tls_options(made, requires_certificate=True)) as http:
         plain = http.url.replace("https:", "http:")

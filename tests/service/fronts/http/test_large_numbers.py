@@ -49,6 +49,7 @@ async def rounded(http: Http, line: str, **options: Any) -> Any:
     return json.loads(reply.body, parse_int=lambda digits: int(float(digits)))
 
 
+@pytest.mark.long
 @pytest.mark.needs_node
 async def test_javascript_reads_the_fencing_token_in_every_format(http: Http) -> None:
     await http.ok("PUT /v1/topics/accounts", json={"settings": {"order": "key"}})

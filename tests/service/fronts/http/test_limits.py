@@ -93,6 +93,7 @@ def test_every_error_has_an_http_status() -> None:
     assert all(400 <= status_of(Refused(error)) < 600 for error in Error)
 
 
+@pytest.mark.long
 async def test_bad_requests_are_named_change_nothing_and_leave_no_body_in_the_log(
     http: Http, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -146,6 +147,7 @@ async def test_a_call_ends_at_its_deadline(http: Http, monkeypatch: pytest.Monke
     assert (await http.send(f"{RECEIVE}?wait_ms=50000")).problem == (504, "TIMED_OUT")
 
 
+@pytest.mark.long
 async def test_long_polls_fill_the_limit_and_lock_out_nobody_from_health(tmp_path: Path) -> None:
     async with http_node(tmp_path, http_requests_max="100") as http, AsyncExitStack() as stack:
         await http.ok("PUT /v1/topics/orders")

@@ -13,6 +13,8 @@ from tests.service.fronts.http.client import Http
 from tests.support.service.publishing import compressed, publish_records
 from tests.support.waiting import until
 
+pytestmark = pytest.mark.sample(1, rest="long")
+
 PUBLISH = "POST /v1/topics/orders/messages"
 RECEIVE = "POST /v1/topics/orders/groups/billing/receive"
 

@@ -47,6 +47,7 @@ async def test_a_message_comes_back_as_it_was_sent(client):
     assert received.system_properties.body_digest.checksum == hashlib.md5(body).hexdigest().upper()
 
 
+@pytest.mark.long
 async def test_the_largest_message_fits_with_the_most_properties(client):
     properties = {f"{number:03}": "v" * 250 for number in range(PROPERTIES_MAX)}
     keys = [f"{number:0255}" for number in range(16)]
