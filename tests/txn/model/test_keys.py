@@ -66,3 +66,9 @@ def test_queues_are_listed_once_each_page_by_page() -> None:
         after = found[-1]
     assert sorted(found) == sorted(wanted)
     assert len(set(found)) == len(found)
+
+
+def test_a_longer_id_does_not_have_the_position_of_its_prefix() -> None:
+    message_id = bytes(12) + (7).to_bytes(4, "big")
+    assert keys.position_in_frame(message_id) == 7
+    assert keys.position_in_frame(message_id + b"\0") != 7
