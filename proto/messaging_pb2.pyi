@@ -852,13 +852,15 @@ class RouteShard(_message.Message):
     def __init__(self, shard: _Optional[int] = ..., leader: _Optional[str] = ..., term: _Optional[int] = ...) -> None: ...
 
 class RouteTopic(_message.Message):
-    __slots__ = ("topic", "queue_shards", "ordered_by_key", "first_queue_count")
+    __slots__ = ("topic", "queue_shards", "ordered_by_key", "first_queue_count", "may_favour")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_SHARDS_FIELD_NUMBER: _ClassVar[int]
     ORDERED_BY_KEY_FIELD_NUMBER: _ClassVar[int]
     FIRST_QUEUE_COUNT_FIELD_NUMBER: _ClassVar[int]
+    MAY_FAVOUR_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue_shards: _containers.RepeatedScalarFieldContainer[int]
     ordered_by_key: bool
     first_queue_count: int
-    def __init__(self, topic: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., ordered_by_key: bool = ..., first_queue_count: _Optional[int] = ...) -> None: ...
+    may_favour: bool
+    def __init__(self, topic: _Optional[str] = ..., queue_shards: _Optional[_Iterable[int]] = ..., ordered_by_key: bool = ..., first_queue_count: _Optional[int] = ..., may_favour: bool = ...) -> None: ...

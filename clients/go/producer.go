@@ -167,8 +167,10 @@ func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
 		it.queue = queueOfKey(it.key, it.queueCount)
 	default:
 		// Runs of messages go to one queue, because a frame with few batches is cheaper.
-		queue := (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
-		it.queue = p.broker.view.Load().favouredQueue(queue, route.QueueShards, p.broker.nowMs())
+		it.queue = (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
+		if route.MayFavour {
+			it.queue = p.broker.view.Load().favouredQueue(it.queue, route.QueueShards, p.broker.nowMs())
+		}
 	}
 	return route.QueueShards[it.queue], nil
 }
@@ -322,7 +324,7 @@ func (p *producer) decideSoon(half *Half, commit bool, confirmed func(ID)) {
 	it.then = func(err error) {
 		switch {
 		case errors.Is(err, ErrAlreadyRolledBack) || errors.Is(err, ErrAlreadyCommitted):
-			p.client.log.Error("tallymq: the database and the broker disagree about a transaction",
+			p.client.log.Error("tallymq: the database and the cluster disagree about a transaction",
 				"id", half.id, "committed_in_database", commit, "error", err)
 		case err != nil:
 			p.client.logRarely(slog.LevelWarn, "", "tallymq: a decision was not stored; a check will decide",

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic.errors import Refused, from_outcome
+from tallymq.proto.broker_logic.layout import may_favour
 from tallymq.proto.broker_logic.model import Accepted, Check, Delivered, Route, Transaction
 from tallymq.proto.broker_logic.validation import bits_to_bytes
 from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredBatch
@@ -134,6 +135,7 @@ def route_reply(route: Route) -> messaging_pb2.RouteReply:
                 queue_shards=topic.queue_shards,
                 ordered_by_key=topic.ordered_by_key,
                 first_queue_count=topic.earlier_counts[0] if topic.earlier_counts else 0,
+                may_favour=may_favour(topic),
             )
             for topic in route.topics
         ],

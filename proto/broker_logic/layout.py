@@ -34,6 +34,11 @@ def first_count(topic: TopicInfo) -> int:
     return topic.earlier_counts[0] if topic.earlier_counts else len(topic.queue_shards)
 
 
+def may_favour(topic: TopicInfo) -> bool:
+    """Return whether a topic's messages may keep to a few queues. A size limit is per queue, so it needs them all."""
+    return not topic.retention_bytes
+
+
 def has_had(topic: TopicInfo, queue_count: int) -> bool:
     """Return whether this is the topic's queue count or an earlier one."""
     return queue_count == len(topic.queue_shards) or queue_count in topic.earlier_counts

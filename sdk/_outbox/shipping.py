@@ -137,10 +137,10 @@ class Tenure:
         that these frames can reach.
         """
         parts: dict[tuple[str, int], list[tuple[Row, int]]] = {}
-        keyless = {
-            topic: self._engine.routes.favoured_queue(random.randrange(len(routes[topic])), routes[topic])  # noqa: S311
-            for topic in {row.outgoing.topic for row in rows}
-        }
+        keyless: dict[str, int] = {}
+        for topic in {row.outgoing.topic for row in rows}:
+            any_queue = random.randrange(len(routes[topic]))  # noqa: S311 - spreads load
+            keyless[topic] = self._engine.routes.favoured_queue(topic, any_queue, routes[topic])
         for row in rows:
             shards, key = routes[row.outgoing.topic], row.outgoing.key
             queue = queue_of_key(key, len(shards)) if key else keyless[row.outgoing.topic]

@@ -24,7 +24,7 @@ class KeylessQueues:
             if topic not in self.turns:
                 self._forget_deleted()
                 self.turns[topic] = secrets.randbelow(len(shards))
-            self._chosen[topic] = self._routes.favoured_queue(self.turns[topic] % len(shards), shards)
+            self._chosen[topic] = self._routes.favoured_queue(topic, self.turns[topic] % len(shards), shards)
         return self._chosen[topic] % len(shards)
 
     def frame_sent(self, topic: str) -> None:

@@ -178,9 +178,9 @@ class Routes:
         """The key-ordered topics, whose messages must have a key."""
         return self._topics.ordered_by_key
 
-    def favoured_queue(self, queue: int, shards: Sequence[int]) -> int:
+    def favoured_queue(self, topic: str, queue: int, shards: Sequence[int]) -> int:
         """Return the queue to use in place of this one, for messages without a key."""
-        if self.is_forwarding or len(self.addresses) <= FAVOUR_ABOVE_NODES:
+        if self.is_forwarding or len(self.addresses) <= FAVOUR_ABOVE_NODES or topic not in self._topics.may_favour:
             return queue
         return favoured_queue(queue, shards, self.leaders.get, self.clock.deadline_ms(0))
 

@@ -58,17 +58,32 @@ def send_unary(_request, cluster, topic):
             broker_pb2_grpc.BrokerStub(channel).Send(request, timeout=CALL_S)
 
 
-@pytest.mark.parametrize("send", [send_from_python, pytest.param(send_from_go, marks=pytest.mark.needs_go), send_unary])
-def test_messages_without_a_key_reach_one_shard_of_each_leader(request, cluster, send):
-    def busy_shards():
+@pytest.fixture(params=[send_from_python, pytest.param(send_from_go, marks=pytest.mark.needs_go), send_unary])
+def burst(request, cluster):
+    """Return a function that sends to a new topic, and counts the shards that got messages, by leader."""
+
+    def send(retention_bytes=0):
         topic = new_topic(cluster).name
-        send(request, cluster, topic)
         with Tally(cluster.url) as tally:
-            found = Counter(each.leader for each in tally.admin.describe_topic(topic).queues if each.next_offset)
+            tally.admin.update_topic(topic, retention_bytes=retention_bytes)
+            request.param(request, cluster, topic)
+            return Counter(each.leader for each in tally.admin.describe_topic(topic).queues if each.next_offset)
+
+    return send
+
+
+def test_messages_without_a_key_reach_one_shard_of_each_leader(burst):
+    def busy_shards():
+        found = burst()
         # An election or the next turn may have come in between.
         return found if max(found.values()) == 1 else None
 
     assert len(wait_for("one busy shard for each leader", busy_shards, 300)) > 1
+
+
+def test_a_topic_with_a_size_limit_uses_all_queues_at_once(burst):
+    # Favouring reaches at most two shards of each leader, around a turn. Random choices may miss a few.
+    assert wait_for("more than two busy shards for each leader", lambda: burst(2**30).total() > 2 * NODES, 300)
 
 
 def test_a_new_topic_takes_a_shard_of_each_leader_first(cluster):

@@ -5519,8 +5519,11 @@ type RouteTopic struct {
 	// If queues were added, the count that the topic was created with; otherwise 0. A batch with a request id must go to
 	// the shard that this count gives it, where an earlier attempt may be remembered. [queues, 0 to 1,024]
 	FirstQueueCount uint32 `protobuf:"varint,4,opt,name=first_queue_count,json=firstQueueCount,proto3" json:"first_queue_count,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Whether messages without a key may keep to one shard of each leader for a while. False if the queues have a size
+	// limit, because a burst would then fill a few of them while the others have room.
+	MayFavour     bool `protobuf:"varint,5,opt,name=may_favour,json=mayFavour,proto3" json:"may_favour,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RouteTopic) Reset() {
@@ -5579,6 +5582,13 @@ func (x *RouteTopic) GetFirstQueueCount() uint32 {
 		return x.FirstQueueCount
 	}
 	return 0
+}
+
+func (x *RouteTopic) GetMayFavour() bool {
+	if x != nil {
+		return x.MayFavour
+	}
+	return false
 }
 
 var File_tallymq_proto_messaging_proto protoreflect.FileDescriptor
@@ -5971,13 +5981,15 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"RouteShard\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\tR\x06leader\x12\x12\n" +
-	"\x04term\x18\x03 \x01(\x04R\x04term\"\x97\x01\n" +
+	"\x04term\x18\x03 \x01(\x04R\x04term\"\xb6\x01\n" +
 	"\n" +
 	"RouteTopic\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12!\n" +
 	"\fqueue_shards\x18\x02 \x03(\rR\vqueueShards\x12$\n" +
 	"\x0eordered_by_key\x18\x03 \x01(\bR\forderedByKey\x12*\n" +
-	"\x11first_queue_count\x18\x04 \x01(\rR\x0ffirstQueueCount*N\n" +
+	"\x11first_queue_count\x18\x04 \x01(\rR\x0ffirstQueueCount\x12\x1d\n" +
+	"\n" +
+	"may_favour\x18\x05 \x01(\bR\tmayFavour*N\n" +
 	"\vCompression\x12\x14\n" +
 	"\x10COMPRESSION_NONE\x10\x00\x12\x14\n" +
 	"\x10COMPRESSION_ZSTD\x10\x01\x12\x13\n" +

@@ -84,6 +84,8 @@ class TopicTable:
         self.shards: Final[dict[str, tuple[int, ...]]] = {}
         self.first_counts: Final[dict[str, int]] = {}
         self.ordered_by_key: frozenset[str] = frozenset()
+        self.may_favour: frozenset[str] = frozenset()
+        """The topics whose messages without a key may keep to a few queues."""
         self.missing: set[str] = set()
         """Requested topics that the last reply did not contain."""
         self.forbidden: dict[str, TallyError] = {}
@@ -111,6 +113,7 @@ class TopicTable:
         self.forget(topic)
         self.first_counts.pop(topic, None)
         self.ordered_by_key -= {topic}
+        self.may_favour -= {topic}
 
     def forbid(self, topic: str, denial: TallyError) -> None:
         """Stop requesting a topic for which the client has no grant."""
@@ -122,9 +125,11 @@ class TopicTable:
         """Apply the reply to a request for these topics."""
         found = {topic.topic: tuple(topic.queue_shards) for topic in reply.topics}
         ordered = {topic.topic for topic in reply.topics if topic.ordered_by_key}
+        favourable = {topic.topic for topic in reply.topics if topic.may_favour}
         self.first_counts.update({topic.topic: topic.first_queue_count for topic in reply.topics})
         self.missing = set(requested) - found.keys()
         self.ordered_by_key = (self.ordered_by_key - set(requested)) | ordered
+        self.may_favour = (self.may_favour - set(requested)) | favourable
         for name in requested:
             self.stop_wanting(name)
             # It moves to the end, so that the next request names others, and every deleted topic is dropped in time.

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.broker_logic.layout import may_favour
 from tallymq.proto.broker_logic.model import Accepted, EncodedBatch, Frame, HalfFrame, Handle
 from tallymq.proto.broker_logic.requests import request_of, with_window
 from tallymq.proto.broker_logic.validation import check_text
@@ -266,11 +267,12 @@ class Producer:
 
     def _favoured_queue(self, messages: Sequence[Message], topics: Mapping[str, TopicInfo]) -> int | None:
         """Return the queue for a call with one topic and no keys, if the cluster is large enough to favour one."""
-        directory, shards = self._forwarding.directory, topics[messages[0].topic].queue_shards
-        if len(topics) > 1 or any(message.key for message in messages):
+        directory, topic = self._forwarding.directory, topics[messages[0].topic]
+        if len(topics) > 1 or not may_favour(topic) or any(message.key for message in messages):
             return None
         if len(directory.connected_nodes()) <= FAVOUR_ABOVE_NODES:
             return None
+        shards = topic.queue_shards
         return favoured_queue(self._random.randrange(len(shards)), shards, directory.leader, directory.clock_ms())
 
     async def _publish(self, principal: Principal, parts: list[Part], request: Request | None) -> Sent:
