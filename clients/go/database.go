@@ -413,7 +413,7 @@ func (db *database) sweepMarker(ctx context.Context, id ID) error {
 	case found.State == pb.TransactionState_TRANSACTION_STATE_COMMITTED:
 		db.confirmed(id)
 	case found.State == pb.TransactionState_TRANSACTION_STATE_ROLLED_BACK:
-		db.client.log.Error("tallymq: the database and the broker disagree about a transaction",
+		db.client.log.Error("tallymq: the database and the cluster disagree about a transaction",
 			"id", id, "committed_in_database", true)
 	}
 	// A transaction that is still in doubt gets a check, which finds the marker.

@@ -20,7 +20,7 @@ var (
 	ErrOutcomeUnknown = errors.New("tallymq: the outcome is unknown")
 	// ErrUnavailable means that the broker did not take the request in time. The call can be repeated. If the
 	// caller's context has ended the wait, the error matches the context's error too.
-	ErrUnavailable = errors.New("tallymq: the broker is unavailable")
+	ErrUnavailable = errors.New("tallymq: the cluster is unavailable") // Alerts match the released text.
 	// ErrClosed means that the client has been closed.
 	ErrClosed = errors.New("tallymq: the client is closed")
 	// ErrInvalidMessage means that a message exceeds a limit or has an illegal field.
