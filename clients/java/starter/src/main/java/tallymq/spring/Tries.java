@@ -34,6 +34,9 @@ final class Tries {
     };
 
     private static final Problems WARNINGS = new Problems();
+    private static final String RETRIED = "has failed, and an aspect has repeated the call";
+    private static final String UNDONE =
+            "the failed try is rolled back. To keep its writes, set keepFailedTries on @TallyListener.";
     private static final String SWALLOWED = "has failed, and an aspect has gone on without repeating the call";
     private static final String REPEATED = "has succeeded, and an aspect has called it again with the same arguments";
 
@@ -160,6 +163,7 @@ final class Tries {
     private void undo(Checkpoint start, Throwable failure) {
         try {
             start.restore();
+            WARNINGS.logRarely(Level.WARNING, name() + " " + RETRIED, UNDONE);
         } catch (SQLException | RuntimeException obstacle) {
             refusal = failure;
             String event =

@@ -173,6 +173,7 @@ class AspectTest {
             assertThat(logs.has("has succeeded", "the same arguments")).isTrue();
             // The first note is rolled back with the first try, because only the second shows a repeat.
             assertThat(wordsAfter(app, "a fail fail fail")).containsExactly("a", "noted", "noted");
+            assertThat(logs.has("is rolled back", "keepFailedTries")).isTrue();
             assertThat(logs.has("without repeating")).isFalse();
             assertThat(wordsAfter(app, "fail")).containsExactly("fail", "noted");
             assertThat(logs.has("without repeating")).isTrue();
