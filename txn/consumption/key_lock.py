@@ -124,7 +124,7 @@ def following(draft: Draft, cursor_id: bytes, offset: int, count: int) -> list[t
     ((_, key_hash),) = key_hashes_at(draft, cursor_id[keys.QUEUE_ID], first_offset=offset, outstanding=1)
     start = keys.lock_key(cursor_id, key_hash, offset + 1)
     found: list[tuple[int, int]] = []
-    for key, _ in draft.range(start, keys.lock_queue_end(start), count, Mark):
+    for key, _ in draft.range(start, keys.offsets_end(start), count, Mark):
         follower = keys.offset_in(key)
         if found:
             run_start, run_length = found[-1]
@@ -188,7 +188,7 @@ def _leased_behind(
     draft: Draft, cursor_id: bytes, start: bytes, failed: InFlightRange, outstanding: int
 ) -> Iterator[tuple[int, InFlightRange, int]]:
     """Yield what `_revoke` takes back: the last offset, state and affected bits of each range."""
-    until = keys.lock_queue_end(start)
+    until = keys.offsets_end(start)
     # The range whose revoked bits `members` collects. No offset is below -1, so the first message looks its range up.
     last_offset = -1
     in_flight = failed
@@ -268,7 +268,7 @@ def _grant_lock(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int
 def _first(draft: Draft, cursor_id: bytes, key_hash: int) -> int | None:
     """Return the offset of the message that holds a key's lock, or None if the key is unlocked."""
     start = keys.lock_key(cursor_id, key_hash, offset=0)
-    found = draft.range(start, keys.lock_queue_end(start), 1, Mark)
+    found = draft.range(start, keys.offsets_end(start), 1, Mark)
     return keys.offset_in(found[0][0]) if found else None
 
 

@@ -43,7 +43,7 @@ def parts_of(queue: QueueState, number: int, source: Source, selected: int, key_
         return {number: (selected, key_hashes)}
     hashes: dict[int, dict[int, bytes]] = {}
     for position, record in enumerate(bits.numbers(selected)):
-        packed = key_hashes[position * keys.NUMBER_BYTES : (position + 1) * keys.NUMBER_BYTES]
+        packed = keys.packed_part(key_hashes, position)
         hashes.setdefault(keys.number_at(packed, 0) % queue.split.queue_count, {})[record] = packed
     return {target: (bits.of(records), b"".join(records.values())) for target, records in hashes.items()}
 

@@ -360,11 +360,6 @@ def lock_key(cursor_id: bytes, key_hash: int, offset: int) -> bytes:
     return KEY_LOCKS + cursor_id + _WAITING.pack(key_hash, offset)
 
 
-def lock_queue_end(key: bytes) -> bytes:
-    """Return an upper bound for the lock queue that contains a key from `lock_key`."""
-    return key[BEFORE_OFFSET] + _LAST
-
-
 def dead_key(cursor_id: bytes, last_offset: int) -> bytes:
     """Return the key of a group's dead letters from one batch, by their last offset."""
     return DEAD_LETTERS + cursor_id + _DUE.pack(last_offset)
