@@ -161,13 +161,10 @@ COLLECT := $(PYTEST) --collect-only -p no:cacheprovider
 	@{ $(COLLECT) tests/sdk tests/cli & $(COLLECT) --ignore tests/sdk --ignore tests/cli || true; wait; } >/dev/null 2>&1
 	@touch $@
 
-# Every worker would import the other files only to deselect all their tests. Many --ignore options are slow, too.
-QUICK_FILES = $(filter-out $(CONVENTIONS), \
-	$(sort $(shell grep -rLE --include='test_*.py' '^pytestmark = .*mark\.(long|soak)\b' tests)))
+QUICK := -m 'not long and not soak' --quick --ignore $(CONVENTIONS)
 
 test: .venv/installed .venv/compiled ## The quick tests (ARGS="-k name" selects)
-	@$(IN_MEMORY) $(PYTEST) -m 'not long and not soak' $(if $(findstring tests/,$(ARGS)),,$(QUICK_FILES)) \
-		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2)) $(ARGS)
+	@$(IN_MEMORY) $(PYTEST) $(QUICK) $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2)) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
 define run_parts
@@ -200,7 +197,7 @@ long-guard312 long-guard313: long-guard%: .venv/installed
 	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python -m pytest -m 'not long and not soak' $(GUARD_FILES)
 
 long-python314: .venv/installed
-	@$(call needs,python314); $(IN_MEMORY) $(PYTEST314) -m 'not long and not soak' $(filter tests/sdk/%,$(QUICK_FILES)) \
+	@$(call needs,python314); $(IN_MEMORY) $(PYTEST314) $(QUICK) tests/sdk \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=connection, oldest or released)

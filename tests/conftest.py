@@ -8,6 +8,7 @@ A fixture imports what it needs when it runs, so that a run of a few tests start
 import gc
 import os
 import random
+import re
 import secrets
 import signal
 import sqlite3
@@ -28,6 +29,7 @@ pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("cli", "ra
 SKIPPED_BY_MARK = pytest.StashKey[bool]()
 # A test with one of these needs is `long` without saying so: starting or compiling what it needs takes seconds.
 SLOW_NEEDS = frozenset({"needs_postgres", "needs_mariadb", "needs_go", "needs_npm", "needs_java", "needs_root"})
+SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.(long|soak)\b", re.MULTILINE)
 
 
 def hide_contexts(config: pytest.Config) -> None:
@@ -41,6 +43,18 @@ def hide_contexts(config: pytest.Config) -> None:
     os.environ["XDG_CONFIG_HOME"] = folder.name
     for name in ("TALLYMQ_CONTEXT", "TALLYMQ_FORWARDING", "TALLYMQ_CREDENTIAL", "TALLYMQ_CREDENTIAL_FILE"):
         os.environ.pop(name, None)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="do not import the files whose tests are all long or soak")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Apply --quick. A list of the other files as arguments would make pytest scan a folder again for each."""
+    is_test_file = collection_path.name.startswith("test_") and collection_path.suffix == ".py"
+    if config.option.quick and is_test_file and SLOW_FILE.search(collection_path.read_bytes()):
+        return True
+    return None
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -145,6 +159,13 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
             f"{collector.nodeid} was skipped, and only a needs_... mark may skip a test: {report.longrepr}"
         )
     return report
+
+
+@pytest.fixture(scope="module", autouse=True)
+def frozen_heap() -> None:
+    """Freeze what earlier files have imported and cached, so that collections and the guard's searches skip it."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture
