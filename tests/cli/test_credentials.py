@@ -44,6 +44,7 @@ async def test_the_flag_wins_over_the_environment_and_that_over_the_context(bare
         assert '"bob"' in (await run("auth", "whoami")).out
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("output", ["table", "json"])
 async def test_the_saved_output_of_user_create_is_a_credential_file(bare, tmp_path, output):
     async with running(tmp_path, instant=True) as node:

@@ -15,6 +15,7 @@ from tests.support.view import Shard
 ARCHIVES = [*cases("one-node.data.tar.xz", in_ci=FIRST_RELEASE), *cases("features.tar.xz", in_ci=LATEST_RELEASE)]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("archive", ARCHIVES)
 def test_a_releases_state_is_counted_exactly(archive, tmp_path):
     (node,) = archives.unpack(archive, tmp_path)[0].nodes

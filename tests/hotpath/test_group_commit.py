@@ -106,6 +106,7 @@ def test_frames_that_arrive_during_a_group_commit_become_one_entry_per_shard() -
     assert (found.rounds, found.entries) == (1, {1})
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(
     ("callers", "records", "body_bytes", "entries"),
     [pytest.param(8, 1, 300 * KIB, 3, id="1 MiB"), pytest.param(5, 1024, 16, 2, id="4,096 records")],

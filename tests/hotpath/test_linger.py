@@ -93,6 +93,7 @@ def test_the_commit_index_reaches_followers_with_the_next_frame() -> None:
     on_nodes("publish", look)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("shard", [METADATA_SHARD, 1])
 def test_followers_apply_in_batches_except_on_the_metadata_shard(shard: int) -> None:
     async def look(_leader: HotNode, nodes: list[HotNode], stream: Stream, queue: int) -> None:

@@ -103,6 +103,7 @@ def test_a_purge_waits_for_the_removal_of_a_deleted_group(one_queue):
     assert purge(queue, 3) == 3
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("ordered", [False, True])
 def test_consumers_and_resets_between_the_steps_of_a_purge_lose_nothing_that_stays(one_queue, ordered):
     for seed in range(30):

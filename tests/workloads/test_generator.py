@@ -11,6 +11,7 @@ from tests.workloads.history import TopicCall
 DRAWS = 20_000
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("mix", [SIMULATED, REAL], ids=["simulated", "real"])
 def test_each_step_is_drawn_as_often_as_its_share_says(mix: Mix) -> None:
     steps = Steps(mix, Random(0))

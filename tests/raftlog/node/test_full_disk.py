@@ -146,6 +146,7 @@ def test_the_reserve_is_created_with_spare_space_released_once_and_recreated() -
     assert not ballast.is_released
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("log_bytes", "capacity"), [(5 * MIB, 2 * ROOMY_BYTES), (MIB, ROOMY_BYTES)])
 def test_the_reserve_is_small_until_the_log_grows_or_the_disk_fills(log_bytes: int, capacity: int) -> None:
     disk = MemoryDisk(capacity=2 * ROOMY_BYTES)

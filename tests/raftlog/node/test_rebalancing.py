@@ -63,6 +63,7 @@ def test_added_shards_and_a_lower_replication_factor_copy_nothing():
     assert (unevenness(fewer, places(5)), unevenness(more, places(5))) == (1, 0)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("seed", range(5))
 def test_any_change_keeps_zones_apart_and_each_zone_even(seed):
     random, table = Random(seed), [()] * 20

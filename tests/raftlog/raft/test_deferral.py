@@ -24,6 +24,7 @@ def with_entries(world: World) -> list[int]:
     return sorted(sent.values())
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("names", "deferred"), [("ab", 0), ("abc", 1), ("abcd", 1), ("abcde", 2)])
 def test_a_quorum_gets_each_entry_and_the_other_followers_get_batches(names: str, deferred: int) -> None:
     world, leader = contended(names)

@@ -48,6 +48,7 @@ def test_a_replica_that_does_not_fit_is_rejected_until_it_does() -> None:
     check_equal(pair)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("entries", [10, 300])
 def test_the_offer_includes_a_size_estimate(entries: int) -> None:
     pair = started(entries)

@@ -32,6 +32,7 @@ def store(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Store]:
     made.close()
 
 
+@pytest.mark.sample(1, rest="long")
 def test_stores_answer_like_a_sorted_dictionary(store: Store) -> None:
     random, model = Random(3), dict[bytes, bytes]()
     for round_number in range(60):

@@ -17,6 +17,7 @@ def kill(tally, topic, group, count):
     return ids
 
 
+@pytest.mark.sample(1, rest="long")
 def test_dead_letters_are_listed_and_redriven_for_their_group_only(tally):
     topic = group = f"t-{secrets.token_hex(6)}"
     admin = tally.admin

@@ -56,6 +56,7 @@ def away(bank: adapters.Bank, server: Server | None) -> Iterator[None]:
     server.wait_ready()
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("name", ADAPTERS)
 async def test_a_database_outage_uses_no_attempts(
     request: pytest.FixtureRequest, tmp_path: Path, caplog: pytest.LogCaptureFixture, name: str

@@ -78,6 +78,7 @@ def test_a_consumer_that_was_stopped_and_wakes_late_changes_nothing(cluster: Clu
     assert ask(path, "SELECT count(*) FROM tallymq_inbox") == [(1,)]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("is_followed", [True, False], ids=["followed", "alone"])
 def test_a_paused_consumer_is_fenced_in_memory_too(place: Broker, bank: Bank, is_followed: bool) -> None:
     """The dead letter has no effect, whether or not a later message of the key was handled meanwhile."""

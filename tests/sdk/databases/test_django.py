@@ -443,6 +443,7 @@ def test_invalid_settings_are_reported_by_the_system_check(django_project: None)
             publish("transfers", "x")
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("block", ["tallymq", "django"])
 def test_a_declined_saga_is_refunded(django_bank: DjangoBank, block: str) -> None:
     from tallymq.django import atomic, consumer, saga

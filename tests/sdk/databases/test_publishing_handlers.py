@@ -82,6 +82,7 @@ async def test_a_blocking_handler_of_an_async_client_publishes(place, path):
     assert answers(place) == [1]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("fallback", ["", "outbox"])
 def test_a_service_that_cannot_store_the_answer_uses_no_attempt(place, path, caplog, fallback):
     with client(place, path, fallback=fallback, fallback_after_s=0.1) as tally, contextlib.ExitStack() as outage:

@@ -62,6 +62,7 @@ def send_joined(tally, sessions, connection, mode="create_savepoint", topic="ord
         session.commit()
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("mode", ["create_savepoint", "rollback_only"])
 @pytest.mark.parametrize("end", ["rollback", "close"])
 def test_a_rollback_around_joined_sessions(broker, bank, engine, mode, end):

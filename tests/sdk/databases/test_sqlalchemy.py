@@ -304,6 +304,7 @@ async def test_async_sessions_publish_in_hooks_and_savepoints_left_open(
     assert await asyncio.to_thread(bodies, cluster, topic, 2) == ["by a hook", "within a savepoint"]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("order", [(0, 1), (1, 0), (1, 1)])
 def test_a_session_bound_more_than_once_sends_once(
     cluster: Cluster, topic: str, tally: Tally, engine: Engine, order: tuple[int, int]

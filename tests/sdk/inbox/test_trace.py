@@ -133,6 +133,7 @@ def redriven(receiver, queues=1):
     return died + timedelta(seconds=30)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("queues", [1, 4])
 def test_a_redriven_message_has_the_state_of_its_new_offset(receiver, queues):
     between, keys = redriven(receiver, queues), ("k0", "k1", "k2", "k3")

@@ -117,6 +117,7 @@ def test_a_filter_applies_from_a_start_time(broker, tally, options):
     assert drain(tally.receive("orders", tags="a", start_at=start, idle_timeout_s=0.1, **options)) == [6, 9]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("options", [{"group": "g"}, {"broadcast": True}])
 def test_a_key_keeps_its_order_when_queues_are_added(broker, tally, options):
     broker.create_topic("keyed", 1, order="key")

@@ -56,6 +56,7 @@ def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(pl
     assert sum(each.startswith("INSERT INTO tallymq_outbox") for each in statements) == 1
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("size", [10, 400_000])
 def test_a_transaction_too_large_for_one_statement_keeps_its_order(place, path, size):
     count = 300 if size == 10 else 4

@@ -196,6 +196,7 @@ async def test_polling_backs_off_while_the_outbox_is_empty(bank: Bank, waits: bo
     assert pauses == ([0] * 7 if waits else [1, 2, 4, 8, 16, 30, 30])
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("answered", [True, False])
 async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
     bank: Bank, monkeypatch: pytest.MonkeyPatch, answered: bool

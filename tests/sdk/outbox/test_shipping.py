@@ -47,6 +47,7 @@ def test_a_shipment_needs_no_transaction_and_a_closed_relay_leaves_no_lock(place
     assert (shipped_bodies(place), place.transactions(), ask(path, LOCKS)) == ([1], [], [(0,)])
 
 
+@pytest.mark.sample(1, rest="long")
 @every_dialect
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(place, db, freeze, when):
@@ -157,6 +158,7 @@ def test_a_database_that_was_restored_to_an_earlier_token_ships_its_rows(place, 
     assert shipped_bodies(place) == [0, 1, 2]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("is_locked", [True, False])
 def test_a_copy_of_the_database_does_not_make_a_shard_forget_the_original(place, path, crashed, tmp_path, is_locked):
     put(path, "bank", ("transfers", 1, "k"))

@@ -82,6 +82,7 @@ async def commit_back_to_back(engine: Engine, topic: str, count: int) -> None:
         engine.decide_soon([handle], commit=True)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("node_accepts", [True, False])
 async def test_decisions_share_requests_only_if_the_node_accepts_that_and_close_sends_the_last(
     cluster: Cluster, topic: str, path: Path, monkeypatch: pytest.MonkeyPatch, node_accepts: bool

@@ -45,6 +45,7 @@ def test_rows_wait_in_the_source_until_the_rejected_ones_before_them_are_sent(db
         assert drain(db) == expected
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("bad", ["'', 'bad'", f"zeroblob({RECORD_BYTES_MAX + 1}), NULL"])
 def test_rows_of_the_same_batch_wait_until_the_rejected_one_is_deleted(db: Db, bad: str) -> None:
     db.do(WITH_HEADERS + f"('t', 'k', '1', NULL), ('t', 'k', {bad}), ('t', 'k', '3', NULL), ('t', 'j', 'j', NULL)")

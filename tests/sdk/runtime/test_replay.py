@@ -26,6 +26,7 @@ def url(request):
         yield broker.url
 
 
+@pytest.mark.sample(1, rest="long")
 def test_an_inbox_applies_replayed_messages_only_when_asked(url, name, tmp_path):
     with closing(sqlite3.connect(tmp_path / "db")) as db:
         db.executescript(";".join(schema.statements("sqlite")))

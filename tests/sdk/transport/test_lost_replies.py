@@ -50,6 +50,7 @@ async def losing_replies(node: Running, nginx_folder=None) -> AsyncIterator[tupl
             yield tally, link, link_stack.close
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("via_nginx", [False, pytest.param(True, marks=pytest.mark.needs_nginx)])
 async def test_a_call_whose_retries_reach_no_node_has_an_unknown_outcome(node, tmp_path, via_nginx):
     await node.create_topic("orders", 1)

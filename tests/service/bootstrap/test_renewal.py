@@ -45,6 +45,7 @@ async def test_only_the_certificate_changes_and_only_when_it_is_due(tmp_path, ma
     assert check_own(files, "node-1") == ""
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("reason", ["read-only", "another CA issued", "no connected node"])
 async def test_a_certificate_that_cannot_be_renewed_is_left_alone(tmp_path, made, reason):
     other = Authority(tmp_path / "other")

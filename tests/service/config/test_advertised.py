@@ -17,6 +17,7 @@ async def advertised(served):
     return [node.client_address for node in route.nodes]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(
     ("options", "port"),
     [({"listen": "0.0.0.0:0"}, None), ({"advertise": "[::]:9"}, 9), ({"advertise": "[0:0::0]:9"}, 9)],

@@ -154,6 +154,7 @@ async def test_a_transactions_dead_letter_is_kept_and_each_expiry_is_announced(i
         assert [each.message.body for each in await tally.admin.list_dead_letters(GROUP, TOPIC)] == [b"transfer"]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("days", "quiet_hours", "warned_hours"), [(1, 11, 16), (8, 119, 145)])
 async def test_a_groups_expiry_is_announced_only_once_it_is_unused(
     instant: Running, days: int, quiet_hours: int, warned_hours: int

@@ -117,6 +117,7 @@ async def test_a_failing_queue_blocks_no_other(tmp_path: Path) -> None:
         assert await retention.scan_after(0, 0)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("look_s", "wait_s", "pause_ms"), [(0.5, 0, 10_000), (0, 500, 1_000), (500, 0, 60_000)])
 async def test_a_slow_scan_delays_the_next(
     instant: Running, monkeypatch: pytest.MonkeyPatch, look_s: float, wait_s: float, pause_ms: int

@@ -22,6 +22,7 @@ from tests.support.service.running import Running
 from tests.support.waiting import until
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(
     ("prefix", "work"),
     [(keys.CHECKS, "checks"), (keys.INQUIRIES, "resolutions"), (keys.UNDELIVERED, "resolutions")],

@@ -88,6 +88,7 @@ async def test_new_topics_have_no_queue_on_a_leaderless_shard(lacking: Running) 
         assert AWAY not in {*made.queue_shards}
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("grows", [False, True])
 @pytest.mark.parametrize("elects", [False, True])
 async def test_spread_and_added_queues_wait_briefly_for_an_election(tmp_path, monkeypatch, grows, elects):

@@ -116,6 +116,7 @@ async def bootstrapped(folder: Path, count: int, copies: int = 3) -> AsyncIterat
         yield node
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("copies", [3, 5])
 async def test_up_to_five_nodes_write_only_what_the_previous_version_knows(tmp_path: Path, copies: int) -> None:
     """A node of that version can therefore stay a member."""

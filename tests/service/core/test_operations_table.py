@@ -179,6 +179,7 @@ async def test_the_fast_path_and_the_streams_need_what_their_operations_need(ins
         asked.clear()
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("name", ["admin.topics.rename_topic", "admin.backups.rename_backup", "fly", ""])
 async def test_an_unknown_operation_is_taken_for_that_of_a_newer_node(instant, name):
     with pytest.raises(Refused, match="UPGRADE_UNFINISHED"):

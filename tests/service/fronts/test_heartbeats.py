@@ -46,6 +46,7 @@ async def test_heartbeats_go_only_to_streams_that_ask(node):
     assert (await plain.read()).id == prepared.id
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("open_stream", [checks, session, subscribe])
 async def test_an_interval_out_of_range_is_refused(node, open_stream):
     for heartbeat_ms in (999, 60_001):

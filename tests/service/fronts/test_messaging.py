@@ -193,6 +193,7 @@ async def test_a_follower_names_the_leader_in_a_definite_error(instant: Running)
     assert (info.reason, info.metadata["definite"], info.metadata["retryable"]) == ("NOT_LEADER", "true", "true")
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(
     ("failure", "name", "definite"),
     [

@@ -90,6 +90,7 @@ async def test_a_gateway_that_does_not_verify_its_clients_cannot_name_them(tmp_p
             await admin_of(through.gateway.core.forwarding).operations.cancel_operation(Principal("ann"), 7)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("is_public", "error"), [(False, "UNKNOWN_OPERATION"), (True, "NOT_AN_OPERATOR")])
 async def test_anonymous_clients_of_a_public_gateway_cannot_change_nodes(is_public, error, tmp_path, made, monkeypatch):
     # The gateway takes its loopback address for a public one, so that the test listens on no other.

@@ -22,6 +22,7 @@ def alone(*chunks):
     return Link(incoming.get, asyncio.Queue().put)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("is_tls", [False, True])
 async def test_messages_arrive_in_order_and_are_unreadable_on_the_way_with_tls(is_tls, made):
     there, back, wire = asyncio.Queue(), asyncio.Queue(), []

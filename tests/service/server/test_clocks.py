@@ -32,6 +32,7 @@ async def test_a_frame_without_a_deadline_is_taken_however_wrong_the_clock_is(no
     assert reply.batches[0].visible_count == 1
 
 
+@pytest.mark.sample(1, rest="long")
 async def test_a_lease_ends_in_its_time_however_wrong_the_clock_is(node: Running) -> None:
     await node.create_topic(queue_count=1)
     await node.messaging.Publish(M.PublishRequest(batches=[batch("transfers", bodies("a"))]), timeout=SECONDS)
@@ -44,6 +45,7 @@ async def test_a_lease_ends_in_its_time_however_wrong_the_clock_is(node: Running
     assert len(expiries) <= 3
 
 
+@pytest.mark.sample(1, rest="long")
 async def test_checks_come_in_their_time_however_wrong_the_clock_is(node: Running) -> None:
     await node.create_topic(queue_count=1)
     producer = await Producer(node).start()

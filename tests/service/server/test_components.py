@@ -60,6 +60,7 @@ async def test_a_failed_stop_does_not_keep_the_others_running():
     assert events == ["a", "-a"]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("component", [Registry, HttpFront])
 async def test_a_node_that_fails_to_start_frees_its_port_its_data_and_its_tasks(tmp_path, monkeypatch, component):
     before, port = asyncio.all_tasks(), free_port()

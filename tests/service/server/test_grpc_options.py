@@ -54,6 +54,7 @@ async def test_a_client_without_a_call_may_ping_as_often_as_the_interval_allows(
         await writer.wait_closed()
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("variable", ["http_proxy", "https_proxy", "grpc_proxy", "GRPC_ADDRESS_HTTP_PROXY"])
 async def test_joining_ignores_proxy_variables(tmp_path, monkeypatch, variable) -> None:
     def ask(address):

@@ -198,6 +198,7 @@ def random_step(queue, random):
             )
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("ordered", [False, True])
 def test_any_sequence_keeps_the_counts_right_lets_leases_finish_and_leaks_no_body(ordered):
     for seed in range(40):

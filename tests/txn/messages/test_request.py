@@ -10,6 +10,7 @@ from tests.scenarios.language import VERBS, Words
 from tests.support.view import Shard
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("seed", range(5))
 def test_each_request_is_stored_once_and_expires_with_its_frame(seed):
     random, shard = Random(seed), Shard()

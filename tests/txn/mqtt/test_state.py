@@ -54,6 +54,7 @@ def test_limits_reject_only_what_adds_state(monkeypatch):
     assert shard.apply(*[c.RetainMqttMessage("t", *each, 0) for each in writes]) == (Done(), full, *[Done()] * 3)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("seed", range(5))
 def test_any_history_leaves_nothing_behind(seed):
     shard, pick = Shard(), Random(seed).choice

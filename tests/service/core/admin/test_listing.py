@@ -88,6 +88,7 @@ async def test_a_list_reads_many_decisions_of_one_half_batch_in_parts(
     assert [each.decided_time_ms > 0 for each in shown] == [False, *[True] * (RECORDS - 1)]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("only", ["in_doubt", "unanswered"])
 async def test_a_list_of_what_is_in_doubt_reads_no_decisions(instant: Running, only: str) -> None:
     await instant.create_topic(queue_count=1)

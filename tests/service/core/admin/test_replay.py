@@ -107,6 +107,7 @@ async def test_only_a_group_without_consumers_expires(instant, monkeypatch):
     await until(lambda: groups() == {"paused", "plain"})
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("where", ["a = HEADER(b)", "a IN (1, 5L)"])
 async def test_a_filter_is_stored_only_once_every_node_can_compile_it(instant, monkeypatch, where):
     await instant.create_topic(queue_count=1)

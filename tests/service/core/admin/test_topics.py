@@ -85,6 +85,7 @@ def removals(node: Running) -> list[DropQueue]:
     return [command for command in proposed if isinstance(command, DropQueue) and command.limit > 0]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("shard", [1, 3])
 async def test_a_concurrent_prepare_aborts_a_deletion_and_offsets_continue(instant: Running, shard: int) -> None:
     node = instant

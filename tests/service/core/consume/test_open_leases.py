@@ -38,6 +38,7 @@ async def subscribed(node, *, forwarded=False, records=0, **fields):
     return await subscriber.start(records)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("forwarded", [False, True], ids=["direct", "forwarded"])
 async def test_a_new_stream_learns_of_its_own_unsettled_leases(instant, forwarded, monkeypatch):
     monkeypatch.setattr(open_leases, "PAGE_RANGES", 2)
@@ -66,6 +67,7 @@ async def test_a_new_leader_reports_open_leases_only_to_streams_that_accept_them
     assert texts_of([(await old.read()).delivery]) == ["c"]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("forwarded", [False, True], ids=["direct", "forwarded"])
 async def test_a_new_stream_ends_the_consumer_s_earlier_one(instant, forwarded):
     await one_queue(instant)

@@ -162,6 +162,7 @@ async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant)
     assert standing(shard) == (2, 0)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("ending", ["cancelled fetch", "cancelled subscription", "drain"])
 async def test_a_lease_in_flight_is_released_when_its_call_ends(instant, ending):
     shard = await one_queue(instant)

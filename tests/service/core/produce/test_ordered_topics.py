@@ -116,6 +116,7 @@ async def test_a_consumer_gets_several_messages_of_a_key_once_all_members_suppor
             )
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("is_first_release", "counts"), [(True, {0: 3, 1: 1}), (False, {0: 3, 1: 3})])
 async def test_the_first_releases_sdk_gets_one_message_of_a_key_at_a_time_from_an_added_queue(
     instant: Running, is_first_release: bool, counts: dict[int, int]

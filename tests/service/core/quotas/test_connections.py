@@ -31,6 +31,7 @@ async def ask(stream, request):
     return await stream.read()
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("through_gateway", "user"), [(False, ""), (True, "acme/bob")])
 async def test_a_connection_beyond_the_quota_can_only_decide(instant, made, through_gateway, user):
     tenants = admin_of(instant.node.parts.broker).tenants

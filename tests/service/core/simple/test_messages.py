@@ -72,6 +72,7 @@ async def test_keyless_messages_spread_from_call_to_call(stub):
     assert {each.queue for each in await receive_all(stub, 100)} == {0, 1, 2, 3}
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("count", [1, 20])
 async def test_a_prepare_is_one_transaction(node, stub, count):
     messages = keyed(count)

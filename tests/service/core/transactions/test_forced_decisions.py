@@ -54,6 +54,7 @@ async def test_only_configured_operators_force_a_decision(tmp_path: Path) -> Non
         )
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(
     ("principal", "operator", "reason", "expected"),
     [

@@ -174,6 +174,7 @@ async def test_a_large_first_request_is_read_from_a_small_pool_and_only_if_it_na
     await until(lambda: not unverified.used)
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("is_suspended", [True, False])
 async def test_a_suspended_user_or_an_expired_key_is_refused_on_its_open_connection(
     node, admin, connect, monkeypatch, is_suspended

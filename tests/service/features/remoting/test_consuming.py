@@ -115,6 +115,7 @@ async def test_a_new_group_starts_at_zero_until_the_queue_is_trimmed(node, clien
     assert [each.offset for each in await client.read(0)] == [1]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("kind", "stored"), [("PASSIVELY", 2), ("ACTIVELY", 1)])
 async def test_a_commit_is_the_groups_position_and_only_a_pull_consumer_can_lower_it(node, client, kind, stored):
     await client.fill(b"a", b"b", b"c")

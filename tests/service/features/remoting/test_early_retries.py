@@ -42,6 +42,7 @@ async def test_a_second_failure_is_counted_and_comes_once_the_first_retry_is_fin
     assert [each.retries for each in await retries(client, 40, 21)] == [2]
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("doubt", ["a lost reply", "another connection", "a queue taken anew"])
 async def test_a_retry_that_may_be_unfinished_is_delivered_in_its_place(client, connect, early, doubt):
     offset = 20 if doubt == "a lost reply" else 30

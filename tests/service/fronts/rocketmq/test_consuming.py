@@ -152,6 +152,7 @@ async def test_the_messages_of_a_reply_that_was_lost_are_no_longer_renewed(node,
         assert renewals.count == count
 
 
+@pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("topic", ["orders", DEAD])
 async def test_a_reply_is_limited_by_the_size_of_its_decompressed_bodies(node, client, monkeypatch, topic):
     monkeypatch.setattr("tallymq.service.core.simple.records.PLAIN_BYTES_MAX", 250_000)
