@@ -35,8 +35,8 @@ final class Tries {
 
     private static final Problems WARNINGS = new Problems();
     private static final String RETRIED = "has failed, and an aspect has repeated the call";
-    private static final String UNDONE =
-            "the failed try is rolled back. To keep its writes, set keepFailedTries on @TallyListener.";
+    private static final String UNDONE = "the failed try is rolled back, so the work takes effect once. Set "
+            + "keepFailedTries on @TallyListener only if its writes are safe to repeat, as a log of the tries is.";
     private static final String SWALLOWED = "has failed, and an aspect has gone on without repeating the call";
     private static final String REPEATED = "has succeeded, and an aspect has called it again with the same arguments";
 
