@@ -1,11 +1,9 @@
 """What the first transaction of a process does to a driver's classes, and to the methods that are bound already."""
 
-import contextlib
 import gc
 import sqlite3
 import weakref
 
-import psycopg2
 import pytest
 
 from tallymq._db.guard import cpython, stored_methods
@@ -185,16 +183,25 @@ def test_sqlalchemys_warnings_still_name_the_application(tmp_path):
     assert run(WARNS, tmp_path) == ["<string>"]
 
 
+# In a process of its own, because the tests freeze their heap, and the search then takes another path.
+PSYCOPG2 = """
+import psycopg2
+from tallymq._db.guard import stored_methods
+
+db = psycopg2.connect(sys.argv[2], client_encoding=sys.argv[3])
+stored = [db.cursor().fetchall for _ in range(int(sys.argv[4]))]
+kind = psycopg2.extensions.cursor
+found = stored_methods.candidates({(kind, "fetchall"): kind.fetchall})
+print(len({*map(id, stored)} & {*map(id, found)}))
+"""
+
+
 @pytest.mark.long
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("encoding", ["UTF8", "LATIN1", "WIN1252"])
 @pytest.mark.parametrize("cursors", [1, stored_methods.TARGETS_MAX + 1])
-def test_the_stored_methods_of_any_psycopg2_connection_are_found(postgres, encoding, cursors):
-    with contextlib.closing(psycopg2.connect(postgres.url, client_encoding=encoding)) as db:
-        stored = [db.cursor().fetchall for _ in range(cursors)]
-        kind = psycopg2.extensions.cursor
-        found = stored_methods.candidates({(kind, "fetchall"): kind.fetchall})
-    assert {*map(id, stored)} <= {*map(id, found)}
+def test_the_stored_methods_of_any_psycopg2_connection_are_found(tmp_path, postgres, encoding, cursors):
+    assert run(PSYCOPG2, tmp_path, postgres.url, encoding, str(cursors)) == [str(cursors)]
 
 
 @pytest.mark.parametrize("name", ["commit", "execute", "in_python"])
