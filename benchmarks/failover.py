@@ -1,6 +1,6 @@
 """`python -m benchmarks.failover`: how long a Python producer and its consumer pause when their topic's leader fails.
 
-Each trial has a new cluster with default settings, and a topic with one queue that gets 20 messages a second.
+Each trial has a new cluster with default settings, and a topic with one queue that gets messages 50 ms apart.
 """
 
 import argparse
@@ -38,7 +38,7 @@ def trial(cluster: Cluster, fault: Callable[[Node], object]) -> tuple[float, flo
 
     def wait_until_steady() -> None:
         wanted = len(handled) + STEADY_MESSAGES
-        wait_for("a steady flow of messages", lambda: len(handled) >= wanted)
+        wait_for("a steady flow of messages", lambda: len(handled) >= wanted or producing.done())
 
     with Tally(cluster.url) as producer, Tally(cluster.url) as consumer, ThreadPoolExecutor(1) as pool:
 
@@ -60,9 +60,9 @@ def trial(cluster: Cluster, fault: Callable[[Node], object]) -> tuple[float, flo
             wait_until_steady()
         finally:
             done.set()
-        producing.result()
         if leader.is_running:
             leader.kill()  # The clients would wait for a frozen node while they close.
+        producing.result()
     return longest_pause_s(published), longest_pause_s(handled)
 
 

@@ -2,13 +2,21 @@
 
 import pytest
 
-from benchmarks.failover import FAULTS, INTERVAL_S, trial
+from benchmarks.failover import TOPIC, trial
 from tests.support.nodes import Cluster
 
 
 @pytest.mark.long
 def test_a_trial_outlasts_a_frozen_leader(tmp_path):
+    frozen = []
+
+    def freeze(node):
+        node.freeze()
+        frozen.append(node)
+
     with Cluster.create(tmp_path) as cluster:
         cluster.start()
-        assert min(trial(cluster, FAULTS["SIGSTOP"])) > INTERVAL_S
-        assert [node.is_running for node in cluster.nodes].count(False) == 1
+        trial(cluster, freeze)
+        assert [node for node in cluster.nodes if not node.is_running] == frozen
+        (shard,) = cluster.create_topic(TOPIC, 1).queue_shards
+        assert cluster.wait_leaders()[shard] != frozen[0].name
