@@ -254,6 +254,11 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
         if warning := _warning(old, new):
             confirm(f"Change {', '.join(changes)}? {warning}", yes=yes)
         new = run.writer.update_topic(name, **given)
+    if new.retention_bytes and not old.retention_bytes and new.order is None:
+        run.printer.say(
+            "With more than three nodes, running Python and Go senders keep messages without a key to a few queues, "
+            "which then reach the size limit early. Restart those senders after the change."
+        )
     run.printer.one(topic_item(new), (*_columns(new), *LIMIT_COLUMNS))
 
 

@@ -205,6 +205,14 @@ def test_update_asks_before_it_adds_queues(tallymq: Tallymq, server: Canned) -> 
     assert [each.dry_run for each in server.asked["UpdateTopic"]] == [True] * 6 + [False]
 
 
+@pytest.mark.parametrize(("old_bytes", "is_advised"), [(0, True), (2**30, False)])
+def test_a_first_size_limit_advises_a_restart_of_the_senders(tallymq, server, old_bytes, is_advised):
+    topics = [admin.Topic(settings=admin.TopicSettings(retention_bytes=each)) for each in (old_bytes, 2**20, 2**20)]
+    server.will("UpdateTopic", *[admin.UpdateTopicReply(topic=each) for each in topics])
+    done = tallymq("topic", "update", "transfers", "--retention-bytes", "1MiB", "--yes")
+    assert (done.code, "Restart those senders" in done.err) == (0, is_advised)
+
+
 def test_priorities_are_not_silently_ignored(tallymq: Tallymq, server: Canned) -> None:
     assert tallymq("topic", "create", "jobs", "--priority", "--order", "key").code == 2
     server.will("CreateTopic", admin.CreateTopicReply(topic=replies.topic()))
