@@ -181,6 +181,15 @@ def test_a_sample_keeps_some_cases_in_their_tier_and_the_others_run_in_the_next(
     assert (len(kept), sorted(kept + moved)) == (3, list("01234567"))
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("options", "collected"), [((), "0123"), (("--quick",), "01")])
+def test_only_quick_leaves_out_files_and_only_those_of_other_tiers(tmp_path, options, collected):
+    marks = ("", "@pytest.mark.long", "pytestmark = pytest.mark.long", "pytestmark = [pytest.mark.soak]")
+    files = [f"import pytest\n{mark}\ndef test_it():\n    pass\n" for mark in marks]
+    ran = run(tmp_path, "1", *files, options=("--collect-only", *options))
+    assert sorted(re.findall(r"test_(\d)\.py::", ran.stdout)) == list(collected), ran.stdout
+
+
 def names_in_ci(source: str) -> set[str]:
     """Return the tests of a file that have no `soak` mark, on themselves, on a case or on the file."""
     if "mark.soak" not in source:
@@ -218,10 +227,11 @@ def test_the_marks_are_those_that_are_registered() -> None:
 @pytest.mark.long
 @for_each(sorted(HERE.rglob("*.py")))
 def test_no_test_file_skips_by_other_means(path: Path) -> None:
-    # Only the top conftest.py turns a mark into a skip. It may probe the environment, and so may programs and helpers.
+    # Only the top conftest.py turns a mark into a skip, and has the hook of --quick. It may probe the environment, and
+    # so may programs and helpers.
     is_top = path == HERE / "conftest.py"
     found = skips(path.read_text(encoding="utf-8"), may_ask=is_top or not path.name.startswith(("test_", "conftest.")))
-    assert len(found) == (1 if is_top else 0), found
+    assert sorted(each.split()[0] for each in found) == (["pytest_ignore_collect", "skip"] if is_top else []), found
 
 
 @pytest.mark.parametrize(
