@@ -194,7 +194,7 @@ GUARD_FILES = $(sort $(wildcard $(patsubst %,tests/sdk/databases/test_%.py, \
 	*guard* process_wide_changes slips *savepoints rolled_back_*)))
 
 long-guard312 long-guard313: long-guard%: .venv/installed
-	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python -m pytest -m 'not long and not soak' $(GUARD_FILES)
+	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python -m pytest $(QUICK) $(GUARD_FILES)
 
 long-python314: .venv/installed
 	@$(call needs,python314); $(IN_MEMORY) $(PYTEST314) $(QUICK) tests/sdk \

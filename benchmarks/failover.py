@@ -1,6 +1,6 @@
 """`python -m benchmarks.failover`: how long a Python producer and its consumer pause when their topic's leader fails.
 
-Each trial has a new cluster with default settings, and a topic with one queue that gets messages 50 ms apart.
+Each trial has three new nodes with default settings, and a topic with one queue that gets messages 50 ms apart.
 """
 
 import argparse
@@ -69,13 +69,12 @@ def trial(cluster: Cluster, fault: Callable[[Node], object]) -> tuple[float, flo
 def main() -> None:
     """Print the median pauses for each fault."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--nodes", type=int, choices=range(3, 16), default=3, metavar="3..15", help="(3)")
     parser.add_argument("--trials", type=int, choices=range(1, 101), default=3, metavar="1..100", help="(3)")
     given = parser.parse_args()
     for name, fault in FAULTS.items():
         pauses = []
         for _ in range(given.trials):
-            with tempfile.TemporaryDirectory() as folder, Cluster.create(Path(folder), given.nodes) as cluster:
+            with tempfile.TemporaryDirectory() as folder, Cluster.create(Path(folder)) as cluster:
                 cluster.start()
                 pauses.append(trial(cluster, fault))
         for client, times in zip(("producer", "consumer"), zip(*pauses, strict=True), strict=True):
