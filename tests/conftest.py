@@ -191,7 +191,7 @@ def clean_environment(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def bare(capfd):
+def bare_cli(capfd):
     """Runs the CLI with exactly the given arguments."""
     from tallymq.cli import main
     from tests.support.cli.outcome import Outcome

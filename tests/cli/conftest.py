@@ -23,15 +23,15 @@ def server() -> Iterator[Canned]:
 
 
 @pytest.fixture
-def tallymq(bare: Tallymq, server: Canned) -> Tallymq:
+def tallymq(bare_cli: Tallymq, server: Canned) -> Tallymq:
     """Runs the program against the canned server."""
-    return lambda *words: bare("--server", server.address, *words)
+    return lambda *words: bare_cli("--server", server.address, *words)
 
 
 @pytest.fixture
-def node(bare: Tallymq, cluster: Cluster) -> Tallymq:
+def node(bare_cli: Tallymq, cluster: Cluster) -> Tallymq:
     """Runs the CLI against the real node, with JSON output."""
-    return lambda *words: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
+    return lambda *words: bare_cli("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *words)
 
 
 @pytest.fixture

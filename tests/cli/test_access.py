@@ -28,13 +28,13 @@ def cluster(tmp_path):
 
 
 @pytest.fixture
-def cli(bare, cluster, monkeypatch):
+def cli(bare_cli, cluster, monkeypatch):
     """Run a command line with a credential; check its exit code and return its JSON or its error's name."""
 
     def run(credential, line, code=0):
         with monkeypatch.context() as patch:
             patch.setenv("TALLYMQ_CREDENTIAL", credential)
-            done = bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *line.split())
+            done = bare_cli("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *line.split())
         assert done.code == code, done.err
         return (done.error["name"] or "") if '{"error"' in done.err else done.data
 
@@ -119,7 +119,7 @@ def test_a_cluster_migrates_to_roles_rotates_keys_and_revokes(cluster, cli):
 
 
 @pytest.mark.soak
-def test_a_node_that_missed_the_change_serves_nothing_and_its_disk_recovers_the_administrator(cluster, cli, bare):
+def test_a_node_that_missed_the_change_serves_nothing_and_its_disk_recovers_the_administrator(cluster, cli, bare_cli):
     cli("", "topic create orders --queues 1")
     message = cli("", "message publish orders private")
     # The nodes must know each other's versions, which they keep while one is down.
@@ -132,7 +132,7 @@ def test_a_node_that_missed_the_change_serves_nothing_and_its_disk_recovers_the_
     absent.start()
 
     def read():
-        done = bare(
+        done = bare_cli(
             "--server", absent.client_address, "--timeout", "1s", "-o", "json", "message", "get", message["message_id"]
         )
         assert done.code != 0

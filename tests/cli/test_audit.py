@@ -10,13 +10,13 @@ pytestmark = pytest.mark.long
 SMALL = {"free_bytes_min": 0, "ballast_bytes": 0, "segment_bytes": 4 << 20, "shards": 2}
 
 
-def test_the_log_survives_a_crash_and_is_filtered_paged_and_printed_as_text(bare, tmp_path, monkeypatch):
+def test_the_log_survives_a_crash_and_is_filtered_paged_and_printed_as_text(bare_cli, tmp_path, monkeypatch):
     with Cluster.create(tmp_path, 1, SMALL) as cluster:
         cluster.start()
         (node,) = cluster.nodes
 
         def run(line, code=0):
-            done = bare("--server", cluster.addresses, "--timeout", "60s", *line.split())
+            done = bare_cli("--server", cluster.addresses, "--timeout", "60s", *line.split())
             assert done.code == code, done.err
             return done
 

@@ -77,9 +77,9 @@ def test_end_to_end_mode_receives_the_published_messages(node: Tallymq) -> None:
 
 
 @pytest.mark.soak
-def test_text_output_has_one_line_per_run(bare: Tallymq, cluster: Cluster) -> None:
+def test_text_output_has_one_line_per_run(bare_cli: Tallymq, cluster: Cluster) -> None:
     words = ("--server", cluster.addresses, "bench", "publish", *BRIEFLY, "--in-flight", "2", "--repeats", "3")
-    ran = bare(*words)
+    ran = bare_cli(*words)
     assert ran.code == 0, ran.err
     lines = ran.out.splitlines()
     assert [line.split()[0] for line in lines] == ["RUN", "1", "2", "3", "median"]
@@ -171,8 +171,8 @@ def test_what_cannot_be_measured_is_a_usage_error(node: Tallymq, words: tuple[st
     assert said in ran.error["message"]
 
 
-def test_an_unreachable_server_gives_no_measurement(bare: Tallymq) -> None:
-    ran = bare("--server", "127.0.0.1:1", "-o", "json", "bench")
+def test_an_unreachable_server_gives_no_measurement(bare_cli: Tallymq) -> None:
+    ran = bare_cli("--server", "127.0.0.1:1", "-o", "json", "bench")
     assert (ran.code, ran.error["name"]) == (5, "UNAVAILABLE")
 
 
@@ -187,7 +187,7 @@ def test_it_says_what_is_missing_before_it_makes_a_topic(node: Tallymq, cluster:
 
 
 @pytest.mark.soak
-def test_a_node_that_dies_is_reported(bare: Tallymq, tmp_path: Path) -> None:
+def test_a_node_that_dies_is_reported(bare_cli: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=1) as mortal:
         mortal.start()
         words = ("--server", mortal.addresses, "--timeout", "1s", "bench", "--duration", "1h", "--in-flight", "100")

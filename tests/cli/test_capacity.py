@@ -30,16 +30,16 @@ OF_NODES = {"replicas": 3, "server_cpu_us": 400.0, "busiest_node_cores": 0.9}
 
 
 @pytest.fixture
-def offline(bare):
-    return lambda *words: bare("-o", "json", "plan", "--reference", *words)
+def offline(bare_cli):
+    return lambda *words: bare_cli("-o", "json", "plan", "--reference", *words)
 
 
 @pytest.fixture
-def with_bench(bare, tmp_path):
+def with_bench(bare_cli, tmp_path):
     def run(content, *words):
         path = tmp_path / "bench.json"
         path.write_bytes(content if isinstance(content, bytes) else json.dumps(content).encode())
-        return bare("-o", "json", "plan", "--bench", str(path), "--rate", "1000", "--groups", "0", *words)
+        return bare_cli("-o", "json", "plan", "--bench", str(path), "--rate", "1000", "--groups", "0", *words)
 
     return run
 
@@ -160,8 +160,8 @@ def test_a_workload_without_a_rate_is_not_ignored(tallymq, option):
     assert (ran.code, f"{option.partition('=')[0]} needs --rate" in ran.err) == (2, True)
 
 
-def test_a_trickle_is_not_written_with_an_exponent(bare):
-    assert "under 0.01 Mbit/s in" in bare("plan", "--reference", "--rate", "10/day").out
+def test_a_trickle_is_not_written_with_an_exponent(bare_cli):
+    assert "under 0.01 Mbit/s in" in bare_cli("plan", "--reference", "--rate", "10/day").out
 
 
 def test_a_bench_result_sets_the_cpu_cost(with_bench):
@@ -265,13 +265,13 @@ def test_a_cluster_that_cannot_be_measured_is_planned_by_the_reference(
     assert tallymq("plan").out.count(outlook) == 2
 
 
-def test_only_a_server_that_was_not_named_may_be_missing(bare, monkeypatch):
+def test_only_a_server_that_was_not_named_may_be_missing(bare_cli, monkeypatch):
     port = free_port()
     monkeypatch.setattr(command, "CLIENT_PORT", port)
     words = ("--context", "", "--timeout", "50ms", "-o", "json", "plan")
-    unnamed = bare(*words, "--rate", "100")
+    unnamed = bare_cli(*words, "--rate", "100")
     assert (unnamed.data["source"], "No cluster answers" in unnamed.err) == ("reference", True)
-    assert bare(*words).code == bare(*words, "--rate", "100", "--server", f"127.0.0.1:{port}").code == 5
+    assert bare_cli(*words).code == bare_cli(*words, "--rate", "100", "--server", f"127.0.0.1:{port}").code == 5
 
 
 def test_many_clients_cost_more_until_their_rates_fill_frames(offline):
@@ -293,8 +293,8 @@ def test_a_bench_of_many_clients_gives_the_cost_of_as_many(with_bench):
     assert with_bench(result | {"clients": None}).data["plan"]["cpu_us"] == OF_NODES["server_cpu_us"]
 
 
-def test_the_guide_shows_what_the_command_prints(bare):
+def test_the_guide_shows_what_the_command_prints(bare_cli):
     examples = re.findall(r"```console\n\$ tallymq (.*?)\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
     assert len(examples) == 2
     for words, printed in examples:
-        assert bare(*words.split()).out.startswith(printed)
+        assert bare_cli(*words.split()).out.startswith(printed)

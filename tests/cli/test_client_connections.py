@@ -14,14 +14,14 @@ pytestmark = pytest.mark.long
 SMALL = {"free_bytes_min": 0, "ballast_bytes": 0, "segment_bytes": 4 << 20, "shards": 1}
 
 
-def test_a_connection_to_another_node_is_listed_and_closed(bare, tmp_path):
+def test_a_connection_to_another_node_is_listed_and_closed(bare_cli, tmp_path):
     with Cluster.create(tmp_path, 3, SMALL) as cluster:
         cluster.start()
         cluster.wait_leaders()
         first, other, _ = cluster.nodes
 
         def run(line, code=0):
-            done = bare("--server", first.client_address, "--timeout", "60s", "connection", *line.split())
+            done = bare_cli("--server", first.client_address, "--timeout", "60s", "connection", *line.split())
             assert done.code == code, done.err
             return done
 

@@ -11,12 +11,12 @@ from tallymq.service.config.loading import load
 from tallymq.service.server.preflight import certificate_warnings, check_settings
 
 
-def test_each_folder_is_all_that_its_node_needs(bare, tmp_path):
+def test_each_folder_is_all_that_its_node_needs(bare_cli, tmp_path):
     out, installed = tmp_path / "out", tmp_path / 'é "📨" \\'
     machines = ("MQ1.example.com.,", "b=10.0.0.2:8000/west", "fd00::3")
     options = ("--cluster", "bank", "--shards", "7", "--replication-factor", "3", "--san", "mq.example.com")
     paths = ("--out", str(out), "--config-dir", str(installed), "--data", str(tmp_path / "data"))
-    made = bare("cluster", "init", *machines, *options, *paths, "-o", "json")
+    made = bare_cli("cluster", "init", *machines, *options, *paths, "-o", "json")
     assert {stat.S_IMODE(key.stat().st_mode) for key in out.rglob("*-key.pem")} == {0o600}
     found = []
     for item in made.data:
@@ -63,23 +63,23 @@ def test_each_folder_is_all_that_its_node_needs(bare, tmp_path):
         ("c --san a/b", "neither a host name"),
     ],
 )
-def test_a_wrong_argument_is_named_and_nothing_is_written(bare, tmp_path, arguments, error):
-    failed = bare("cluster", "init", "a", "b", *arguments.split(), "--out", str(tmp_path / "out"))
+def test_a_wrong_argument_is_named_and_nothing_is_written(bare_cli, tmp_path, arguments, error):
+    failed = bare_cli("cluster", "init", "a", "b", *arguments.split(), "--out", str(tmp_path / "out"))
     assert (failed.code, list(tmp_path.iterdir())) == (2, [])
     assert error in failed.err
 
 
-def test_an_existing_cluster_is_not_overwritten(bare, tmp_path):
+def test_an_existing_cluster_is_not_overwritten(bare_cli, tmp_path):
     (tmp_path / "ca.pem").write_text("kept")
-    assert bare("cluster", "init", "a,b,c", "--out", str(tmp_path)).code == 4
+    assert bare_cli("cluster", "init", "a,b,c", "--out", str(tmp_path)).code == 4
     assert [path.read_text() for path in tmp_path.iterdir()] == ["kept"]
 
 
-def test_a_full_disk_leaves_no_keys_behind(bare, tmp_path, monkeypatch):
+def test_a_full_disk_leaves_no_keys_behind(bare_cli, tmp_path, monkeypatch):
     def fail(*_):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(shutil, "copy", fail)
-    failed = bare("cluster", "init", "a,b,c", "--out", str(tmp_path / "out"))
+    failed = bare_cli("cluster", "init", "a,b,c", "--out", str(tmp_path / "out"))
     assert (failed.code, list(tmp_path.iterdir())) == (1, [])
     assert "No space left" in failed.err

@@ -29,11 +29,11 @@ def test_the_leader_is_followed(tallymq: Tallymq, server: Canned, other: Canned)
     assert (len(server.asked["CreateTopic"]), len(other.asked["CreateTopic"])) == (1, 1)
 
 
-def test_a_redirect_loop_between_two_nodes_ends(bare: Tallymq, server: Canned, other: Canned) -> None:
+def test_a_redirect_loop_between_two_nodes_ends(bare_cli: Tallymq, server: Canned, other: Canned) -> None:
     server.will("CreateTopic", Refuse("NOT_LEADER", leader_address=other.address))
     other.will("CreateTopic", Refuse("NOT_LEADER", leader_address=server.address))
     addresses = f"{server.address},{other.address}"
-    failed = bare("--server", addresses, "--timeout", "2s", "topic", "create", "transfers", "-o", "json")
+    failed = bare_cli("--server", addresses, "--timeout", "2s", "topic", "create", "transfers", "-o", "json")
     assert failed.code == 5
     assert failed.error["name"] == "NOT_LEADER"
     assert failed.error["definite"] is True
@@ -61,15 +61,15 @@ def test_a_lasting_lack_of_a_leader_gives_advice(tallymq: Tallymq, server: Canne
     assert "cluster health" in failed.error["hint"]
 
 
-def test_a_dead_server_is_skipped(bare: Tallymq, server: Canned, dead: str) -> None:
+def test_a_dead_server_is_skipped(bare_cli: Tallymq, server: Canned, dead: str) -> None:
     server.will("CreateTopic", CREATED)
-    assert bare("--server", f"{dead},{server.address}", "topic", "create", "transfers").code == 0
+    assert bare_cli("--server", f"{dead},{server.address}", "topic", "create", "transfers").code == 0
 
 
-def test_a_read_of_damaged_data_is_retried_on_the_next_server(bare: Tallymq, server: Canned, other: Canned) -> None:
+def test_a_read_of_damaged_data_is_retried_on_the_next_server(bare_cli: Tallymq, server: Canned, other: Canned) -> None:
     server.will("GetMessage", Refuse("BODY_DAMAGED"))
     other.will("GetMessage", admin.GetMessageReply(topic="transfers", record=replies.record(b"whole")))
-    got = bare("--server", f"{server.address},{other.address}", "message", "get", replies.ID, "--raw")
+    got = bare_cli("--server", f"{server.address},{other.address}", "message", "get", replies.ID, "--raw")
     assert (got.code, got.out) == (0, "whole")
 
 
@@ -78,8 +78,8 @@ def test_an_unreachable_leader_is_skipped(tallymq: Tallymq, server: Canned, dead
     assert tallymq("topic", "create", "transfers").code == 0
 
 
-def test_no_reachable_server_is_a_definite_unavailable_error(bare: Tallymq, dead: str) -> None:
-    failed = bare("--server", dead, "topic", "create", "transfers")
+def test_no_reachable_server_is_a_definite_unavailable_error(bare_cli: Tallymq, dead: str) -> None:
+    failed = bare_cli("--server", dead, "topic", "create", "transfers")
     assert failed.code == 5
     assert failed.err == (
         f"error: No server can be reached: {dead} (connection refused).\n"
@@ -96,10 +96,12 @@ def test_a_timeout_leaves_the_outcome_unknown(tallymq: Tallymq, server: Canned) 
     assert (failed.error["name"], failed.error["definite"]) == ("DEADLINE_EXCEEDED", False)
 
 
-def test_a_rejection_after_an_unanswered_attempt_is_not_definite(bare: Tallymq, server: Canned, other: Canned) -> None:
+def test_a_rejection_after_an_unanswered_attempt_is_not_definite(
+    bare_cli: Tallymq, server: Canned, other: Canned
+) -> None:
     server.will("CreateTopic", Refuse("OUTCOME_UNKNOWN"))
     other.will("CreateTopic", Refuse("TOPIC_DELETING"))
-    failed = bare("--server", f"{server.address},{other.address}", "topic", "create", "transfers", "-o", "json")
+    failed = bare_cli("--server", f"{server.address},{other.address}", "topic", "create", "transfers", "-o", "json")
     assert failed.code == 4
     assert (failed.error["name"], failed.error["definite"]) == ("TOPIC_DELETING", False)
 
@@ -139,17 +141,17 @@ def test_every_kind_of_failure_has_its_exit_code(tallymq: Tallymq, server: Canne
         ("-o", "yaml"),
     ],
 )
-def test_an_invalid_global_option_is_a_usage_error(bare: Tallymq, words: tuple[str, ...]) -> None:
-    wrong = bare(*words, "topic", "list")
+def test_an_invalid_global_option_is_a_usage_error(bare_cli: Tallymq, words: tuple[str, ...]) -> None:
+    wrong = bare_cli(*words, "topic", "list")
     assert wrong.code == 2
     assert "Traceback" not in wrong.err
 
 
 def test_global_options_may_stand_last_and_come_from_the_environment(
-    bare: Tallymq, server: Canned, dead: str, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, server: Canned, dead: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.will("ListTopics", admin.ListTopicsReply())
     monkeypatch.setenv("TALLYMQ_SERVER", server.address)
     monkeypatch.setenv("TALLYMQ_OUTPUT", "json")
-    assert bare("topic", "list").data == []
-    assert bare("topic", "list", "--server", dead).code == 5
+    assert bare_cli("topic", "list").data == []
+    assert bare_cli("topic", "list", "--server", dead).code == 5

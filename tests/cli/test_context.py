@@ -30,19 +30,19 @@ def test_no_test_reads_the_contexts_of_the_user() -> None:
     assert contexts_path().parents[1].name.startswith("tallymq-config-")
 
 
-def test_contexts_are_added_used_listed_and_removed(bare: Tallymq, file: Path) -> None:
-    assert bare("context", "list", "-o", "json").data == []
-    assert bare("context", "add", "prod", "--server", "tally://a,b:1", "--cluster", "bank").code == 0
-    assert bare("--server", "c", "context", "add", "本地", "--use").code == 0
+def test_contexts_are_added_used_listed_and_removed(bare_cli: Tallymq, file: Path) -> None:
+    assert bare_cli("context", "list", "-o", "json").data == []
+    assert bare_cli("context", "add", "prod", "--server", "tally://a,b:1", "--cluster", "bank").code == 0
+    assert bare_cli("--server", "c", "context", "add", "本地", "--use").code == 0
     assert (file.stat().st_mode & 0o777, file.parent.stat().st_mode & 0o777) == (0o600, 0o700)
-    listed = bare("context", "list", "-o", "json").data
+    listed = bare_cli("context", "list", "-o", "json").data
     assert [(item["name"], item["current"], item["servers"], item["cluster"]) for item in listed] == [
         ("prod", False, ["a:7070", "b:1"], "bank"),
         ("本地", True, ["c:7070"], None),
     ]
     assert complete_context(None, None, "p") == ["prod"]
-    assert bare("context", "use", "prod", "-o", "json").data == {"current": "prod"}
-    assert bare("context", "remove", "prod").code == 0
+    assert bare_cli("context", "use", "prod", "-o", "json").data == {"current": "prod"}
+    assert bare_cli("context", "remove", "prod").code == 0
     assert read_contexts() == context_file.Contexts(None, {"本地": Context("c:7070")})
     assert list(file.parent.iterdir()) == [file]
 
@@ -61,42 +61,42 @@ def test_contexts_are_added_used_listed_and_removed(bare: Tallymq, file: Path) -
     ],
 )
 def test_a_mistake_changes_nothing(
-    bare: Tallymq, file: Path, words: str, code: int, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, file: Path, words: str, code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    bare("context", "add", "prod", "--server", "a")
+    bare_cli("context", "add", "prod", "--server", "a")
     before = file.read_bytes()
     monkeypatch.setenv("TALLYMQ_SERVER", "never-saved")
-    assert bare(*words.split()).code == code
+    assert bare_cli(*words.split()).code == code
     assert (file.read_bytes(), list(file.parent.iterdir())) == (before, [file])
 
 
 def test_a_flag_overrides_the_environment_which_overrides_the_context(
-    bare: Tallymq, file: Path, server: Canned, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, file: Path, server: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def asked(*words: str) -> Canned:
-        assert bare("topic", "list", *words).code == 0
+        assert bare_cli("topic", "list", *words).code == 0
         return next(each for each in (server, other) if each.asked.pop("ListTopics", None))
 
     with canned_server() as other:
         for name, each in (("other", other), ("main", server)):
             each.will("ListTopics", admin.ListTopicsReply())
-            bare("context", "add", name, "--server", each.address, "--use")
+            bare_cli("context", "add", name, "--server", each.address, "--use")
         assert (asked(), asked("--context", "other")) == (server, other)
         monkeypatch.setenv("TALLYMQ_CONTEXT", "other")
         assert (asked(), asked("--context", "main")) == (other, server)
         monkeypatch.setenv("TALLYMQ_SERVER", server.address)
         assert (asked(), asked("--server", other.address)) == (server, other)
-        assert "TALLYMQ_SERVER is set" in bare("context", "use", "other").err
+        assert "TALLYMQ_SERVER is set" in bare_cli("context", "use", "other").err
 
 
 def test_tls_files_are_saved_by_absolute_path(
-    bare: Tallymq, file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
     Path("ca.pem").write_text("-----BEGIN CERTIFICATE-----", encoding="ascii")
-    bare("context", "add", "prod", "--server", "127.0.0.1:1", "--tls-ca", "ca.pem", "--use")
+    bare_cli("context", "add", "prod", "--server", "127.0.0.1:1", "--tls-ca", "ca.pem", "--use")
     Path("ca.pem").unlink()
-    assert f"{tmp_path / 'ca.pem'} cannot be read" in bare("topic", "list").err
+    assert f"{tmp_path / 'ca.pem'} cannot be read" in bare_cli("topic", "list").err
 
 
 @pytest.mark.parametrize(
@@ -112,18 +112,18 @@ def test_tls_files_are_saved_by_absolute_path(
         pytest.param(b"{}" + b" " * 2**20, "larger than 1.0 MiB", id="large"),
     ],
 )
-def test_a_damaged_file_is_reported_and_kept(bare: Tallymq, file: Path, content: bytes, reason: str) -> None:
+def test_a_damaged_file_is_reported_and_kept(bare_cli: Tallymq, file: Path, content: bytes, reason: str) -> None:
     write(file, content)
     for words in ("context add b --server b --force", "context use --none", "context list", "topic list"):
-        failed = bare(*words.split())
+        failed = bare_cli(*words.split())
         assert (failed.code, str(file) in failed.err, reason in failed.err) == (1, True, True)
     assert (file.read_bytes(), list(file.parent.iterdir())) == (content, [file])
 
 
-def test_a_current_context_that_does_not_exist_is_never_ignored(bare: Tallymq, file: Path) -> None:
+def test_a_current_context_that_does_not_exist_is_never_ignored(bare_cli: Tallymq, file: Path) -> None:
     write(file, b'{"current": "Prod", "contexts": {"prod": {"server": "a"}}}')
-    assert (bare("topic", "list").code, "'Prod' does not exist" in bare("context", "list").err) == (3, True)
-    assert bare("context", "use", "prod").code == 0
+    assert (bare_cli("topic", "list").code, "'Prod' does not exist" in bare_cli("context", "list").err) == (3, True)
+    assert bare_cli("context", "use", "prod").code == 0
 
 
 def test_a_damaged_file_can_be_bypassed(tallymq: Tallymq, file: Path, server: Canned) -> None:
@@ -133,10 +133,10 @@ def test_a_damaged_file_can_be_bypassed(tallymq: Tallymq, file: Path, server: Ca
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_hand_written_file_is_read(bare: Tallymq, file: Path, encoding: str) -> None:
+def test_a_hand_written_file_is_read(bare_cli: Tallymq, file: Path, encoding: str) -> None:
     saved = {"server": " tally://a:1, b ", "tls_ca": "~/ca.pem", "tls_key": "me.pem"}
     write(file, json.dumps({"contexts": {"a": saved}}, indent=1).replace("\n", "\r\n").encode(encoding))
-    (item,) = bare("context", "list", "-o", "json").data
+    (item,) = bare_cli("context", "list", "-o", "json").data
     assert item["servers"] == ["a:1", "b:7070"]
     assert (item["tls_ca"], item["tls_key"]) == (str(Path.home() / "ca.pem"), str(file.with_name("me.pem")))
 
@@ -154,17 +154,17 @@ def test_concurrent_editors_lose_nothing_and_keep_a_symbolic_link(file: Path, tm
     assert (sorted(read_contexts().contexts), file.is_symlink()) == (list("abcd"), True)
 
 
-def test_a_failed_write_keeps_the_old_file(bare: Tallymq, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_write_keeps_the_old_file(bare_cli: Tallymq, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def disk_full(_: int) -> None:
         raise OSError(28, "No space left on device")
 
     write(file, b"{}")
     monkeypatch.setattr(os, "fsync", disk_full)
-    assert "No space left" in bare("context", "add", "a", "--server", "a").err
+    assert "No space left" in bare_cli("context", "add", "a", "--server", "a").err
     assert (file.read_bytes(), list(file.parent.iterdir())) == (b"{}", [file])
 
 
-def test_an_abandoned_lock_is_named(bare: Tallymq, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_abandoned_lock_is_named(bare_cli: Tallymq, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(context_file, "LOCK_WAIT_S", 0)
     write(file.with_name("contexts.json.lock"), b"")
-    assert f"delete {file}.lock" in bare("context", "use", "--none").err
+    assert f"delete {file}.lock" in bare_cli("context", "use", "--none").err

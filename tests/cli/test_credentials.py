@@ -17,11 +17,11 @@ from tests.support.tcp_proxy import serve_name
 KEY = f"TMQ{'A' * 16}:{'5ec2e7' * 10}"
 
 
-async def test_the_flag_wins_over_the_environment_and_that_over_the_context(bare, tmp_path, monkeypatch):
+async def test_the_flag_wins_over_the_environment_and_that_over_the_context(bare_cli, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
 
     async def run(*words):
-        outcome = await asyncio.to_thread(bare, *words, "-o", "json")
+        outcome = await asyncio.to_thread(bare_cli, *words, "-o", "json")
         assert outcome.code == 0, outcome.err
         return outcome
 
@@ -46,15 +46,15 @@ async def test_the_flag_wins_over_the_environment_and_that_over_the_context(bare
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("output", ["table", "json"])
-async def test_the_saved_output_of_user_create_is_a_credential_file(bare, tmp_path, output):
+async def test_the_saved_output_of_user_create_is_a_credential_file(bare_cli, tmp_path, output):
     async with running(tmp_path, instant=True) as node:
-        run = partial(asyncio.to_thread, bare, "--server", str(node.node.address))
+        run = partial(asyncio.to_thread, bare_cli, "--server", str(node.node.address))
         (tmp_path / "key").write_text((await run("user", "create", "ann", "-o", output)).out)
         assert "ann" in (await run("auth", "whoami", "--credential-file", str(tmp_path / "key"))).out
 
 
 @pytest.mark.parametrize("words", [("topic", "list"), ("user", "create", "ann", "--signing")])
-def test_a_secret_is_not_sent_to_another_host_in_plaintext(bare, server, monkeypatch, words):
+def test_a_secret_is_not_sent_to_another_host_in_plaintext(bare_cli, server, monkeypatch, words):
     # The other host is played by a second server on loopback, under a name that does not count as local.
     serve_name(monkeypatch, "nodes.example", lambda _: ["::ffff:127.0.0.1"])
     monkeypatch.setattr("tallymq._base.credential.is_local", lambda host: host == "127.0.0.1")
@@ -62,17 +62,17 @@ def test_a_secret_is_not_sent_to_another_host_in_plaintext(bare, server, monkeyp
         monkeypatch.setenv("TALLYMQ_CREDENTIAL", KEY)
     with canned_server() as other:
         address = other.address.replace("127.0.0.1", "nodes.example")
-        direct = bare("--server", address, *words)
+        direct = bare_cli("--server", address, *words)
         for call in ("ListTopics", "CreateUser"):
             server.will(call, Refuse("NOT_LEADER", leader_address=address))
-        redirected = bare("--server", server.address, "--timeout", "600ms", *words)
+        redirected = bare_cli("--server", server.address, "--timeout", "600ms", *words)
     assert (direct.code, redirected.code, dict(other.asked)) == (Exit.USAGE, Exit.UNAVAILABLE, {})
     assert all("only over TLS or loopback" in outcome.err for outcome in (direct, redirected))
 
 
-def test_a_secret_in_place_of_its_file_is_not_repeated(bare):
+def test_a_secret_in_place_of_its_file_is_not_repeated(bare_cli):
     for words in (("topic", "list"), ("context", "add", "own")):
-        outcome = bare(*words, "--server", "127.0.0.1:1", "--credential-file", KEY)
+        outcome = bare_cli(*words, "--server", "127.0.0.1:1", "--credential-file", KEY)
         assert (outcome.code, KEY[20:] in outcome.err) == (Exit.USAGE, False)
 
 

@@ -60,22 +60,24 @@ def expect_all_commands_to_work(run: Tallymq, monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.soak
 def test_all_commands_work_through_a_load_balancer(
-    bare: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    expect_all_commands_to_work(through(bare, hidden.proxy.address), monkeypatch)
+    expect_all_commands_to_work(through(bare_cli, hidden.proxy.address), monkeypatch)
 
 
-def test_all_commands_work_through_a_gateway(bare: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_all_commands_work_through_a_gateway(
+    bare_cli: Tallymq, hidden: Hidden, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with running_gateways(hidden.cluster) as (gateway,):
-        expect_all_commands_to_work(through(bare, gateway.client_address), monkeypatch)
+        expect_all_commands_to_work(through(bare_cli, gateway.client_address), monkeypatch)
 
 
 @pytest.mark.parametrize("advertised", ["refusing", "silent", "another cluster", "a namesake", "the same node", "own"])
 def test_the_fallback_is_reported_once_and_only_if_needed(
-    bare: Tallymq, hidden: Hidden, foreign: Canned, advertised: str
+    bare_cli: Tallymq, hidden: Hidden, foreign: Canned, advertised: str
 ) -> None:
     address = hidden.follower().client_address
-    run = through(bare, address)
+    run = through(bare_cli, address)
     if advertised == "a namesake":
         leader = admin.NodeStatus(node=hidden.cluster.wait_leaders()[0])
         foreign.will("GetNode", admin.GetNodeReply(cluster="tests", node=leader))
@@ -88,18 +90,18 @@ def test_the_fallback_is_reported_once_and_only_if_needed(
 
 
 def test_a_slow_namesake_gets_no_command(
-    bare: Tallymq, hidden: Hidden, foreign: Canned, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, hidden: Hidden, foreign: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(fallback, "PROBE_TIMEOUT_S", 30)
     leader = admin.NodeStatus(node=hidden.cluster.wait_leaders()[0])
     foreign.will("GetNode", Late(admin.GetNodeReply(cluster="tests", node=leader), 2 * fallback.FORWARD_AFTER_S))
     with hidden.advertising("a namesake", foreign.address):
-        created = through(bare, hidden.follower().client_address)("topic", "create", "past-a-slow-namesake")
+        created = through(bare_cli, hidden.follower().client_address)("topic", "create", "past-a-slow-namesake")
     assert (created.code, foreign.asked["CreateTopic"]) == (0, [])
 
 
-def test_forwarding_can_be_forced_and_forbidden(bare: Tallymq, hidden: Hidden, foreign: Canned) -> None:
-    run = through(bare, hidden.follower().client_address)
+def test_forwarding_can_be_forced_and_forbidden(bare_cli: Tallymq, hidden: Hidden, foreign: Canned) -> None:
+    run = through(bare_cli, hidden.follower().client_address)
     with hidden.advertising("another cluster", foreign.address):
         for line in ("topic create forced", "cluster health"):
             done = run("--forwarding", "always", *line.split())
@@ -108,20 +110,20 @@ def test_forwarding_can_be_forced_and_forbidden(bare: Tallymq, hidden: Hidden, f
     assert run("--forwarding", "never", "cluster", "health").data["nodes_answering"] == 1
 
 
-def test_bench_and_a_transfer_of_leadership_are_forwarded(bare: Tallymq, hidden: Hidden) -> None:
-    run = through(bare, hidden.proxy.address)
+def test_bench_and_a_transfer_of_leadership_are_forwarded(bare_cli: Tallymq, hidden: Hidden) -> None:
+    run = through(bare_cli, hidden.proxy.address)
     measured = run("bench", "end-to-end", "--duration", "1s", "--warm-up", "0", "--in-flight", "4")
     assert (measured.code, measured.data["runs"][0]["failed"]) == (0, 0)
     name = hidden.follower().name
     wait_for("the transfer", lambda: run("shard", "transfer", "0", name, "--yes").code == 0)
 
 
-def test_health_still_finds_a_dead_node(bare: Tallymq, hidden: Hidden) -> None:
+def test_health_still_finds_a_dead_node(bare_cli: Tallymq, hidden: Hidden) -> None:
     alive, _, dead = hidden.cluster.nodes
     dead.kill()
-    health = through(bare, alive.client_address)("cluster", "health")
+    health = through(bare_cli, alive.client_address)("cluster", "health")
     dead.start()
     dead.wait_ready()
     assert (health.code, health.data["nodes_answering"]) == (1, 2)
     assert f"does not answer through {alive.client_address}" in health.out
-    wait_for("recovery", lambda: through(bare, alive.client_address)("cluster", "health").code == 0)
+    wait_for("recovery", lambda: through(bare_cli, alive.client_address)("cluster", "health").code == 0)

@@ -33,10 +33,10 @@ def topic(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> str:
 
 
 @pytest.fixture
-def publish(bare: Tallymq, monkeypatch: pytest.MonkeyPatch) -> Publish:
+def publish(bare_cli: Tallymq, monkeypatch: pytest.MonkeyPatch) -> Publish:
     def run(content: bytes, *words: str) -> Outcome:
         monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(content)))
-        return bare("message", "publish", "--lines", "-o", "json", *words)
+        return bare_cli("message", "publish", "--lines", "-o", "json", *words)
 
     return run
 
@@ -94,46 +94,48 @@ def test_empty_input_stores_nothing_and_an_unknown_topic_is_not_found(publish: P
     assert (empty.code, empty.data["stored"], unknown.code, unknown.data["stored"]) == (0, 0, 3, 0)
 
 
-def test_lines_come_back_in_order_and_count_leaves_the_rest(bare: Tallymq, publish: Publish, topic: str) -> None:
+def test_lines_come_back_in_order_and_count_leaves_the_rest(bare_cli: Tallymq, publish: Publish, topic: str) -> None:
     published = publish(b" \n" + numbers(1_200), topic).data
     assert (published["stored"], published["blank_lines"]) == (1_200, 1)
-    assert consume(bare, topic, 5) + consume(bare, topic, 1_195) == [(number, 1) for number in range(1_200)]
-    idle = bare("message", "consume", topic, "--group", "g", "--idle-timeout", "200ms")
+    assert consume(bare_cli, topic, 5) + consume(bare_cli, topic, 1_195) == [(number, 1) for number in range(1_200)]
+    idle = bare_cli("message", "consume", topic, "--group", "g", "--idle-timeout", "200ms")
     assert (idle.code, idle.out, idle.err) == (0, "", "")
 
 
-def test_a_line_is_published_before_the_input_ends(bare: Tallymq, topic: str) -> None:
+def test_a_line_is_published_before_the_input_ends(bare_cli: Tallymq, topic: str) -> None:
     with started("message", "publish", topic, "--lines", limit_s=60, stdin=subprocess.PIPE) as running:
         running.stdin.write("7\n")
         running.stdin.flush()
-        assert consume(bare, topic, 1) == [(7, 1)]
+        assert consume(bare_cli, topic, 1) == [(7, 1)]
         running.send_signal(signal.SIGINT)
         assert running.wait(60) == 130
         assert "Stopped at line" in running.stderr.read()
 
 
-def test_output_is_safe_for_a_terminal_unless_raw(bare: Tallymq, topic: str) -> None:
-    bare("message", "publish", topic, "a\x1b[2J\nb")
-    assert bare("message", "consume", topic, "--group", "a", "-n", "1").out == "a\\x1b[2J\\nb\n"
-    assert bare("message", "consume", topic, "--group", "b", "-n", "1", "--raw").out == "a\x1b[2J\nb\n"
+def test_output_is_safe_for_a_terminal_unless_raw(bare_cli: Tallymq, topic: str) -> None:
+    bare_cli("message", "publish", topic, "a\x1b[2J\nb")
+    assert bare_cli("message", "consume", topic, "--group", "a", "-n", "1").out == "a\\x1b[2J\\nb\n"
+    assert bare_cli("message", "consume", topic, "--group", "b", "-n", "1", "--raw").out == "a\x1b[2J\nb\n"
 
 
-def test_latest_skips_what_is_there(bare: Tallymq, publish: Publish, topic: str) -> None:
+def test_latest_skips_what_is_there(bare_cli: Tallymq, publish: Publish, topic: str) -> None:
     publish(b"1\n", topic)
-    assert bare("message", "consume", topic, "--group", "g", "--start-at", "latest", "--idle-timeout", "1ms").out == ""
+    assert (
+        bare_cli("message", "consume", topic, "--group", "g", "--start-at", "latest", "--idle-timeout", "1ms").out == ""
+    )
     publish(b"2\n", topic)
-    assert consume(bare, topic, 1) == [(2, 1)]
+    assert consume(bare_cli, topic, 1) == [(2, 1)]
 
 
-def test_consume_names_what_is_wrong(bare: Tallymq, topic: str) -> None:
-    assert bare("message", "consume", "unknown", "--group", "g").code == 3
-    assert bare("message", "consume", topic, "--group", "a b").code == 4
-    assert bare("message", "consume", topic, "--group", "g", "--cluster", "other", "--timeout", "200ms").code == 5
+def test_consume_names_what_is_wrong(bare_cli: Tallymq, topic: str) -> None:
+    assert bare_cli("message", "consume", "unknown", "--group", "g").code == 3
+    assert bare_cli("message", "consume", topic, "--group", "a b").code == 4
+    assert bare_cli("message", "consume", topic, "--group", "g", "--cluster", "other", "--timeout", "200ms").code == 5
 
 
 @pytest.mark.parametrize(("stop", "code"), [("close", 0), (signal.SIGINT, 130), (signal.SIGTERM, 130)])
 def test_messages_that_were_not_written_are_released(
-    bare: Tallymq, publish: Publish, topic: str, stop: object, code: int
+    bare_cli: Tallymq, publish: Publish, topic: str, stop: object, code: int
 ) -> None:
     """Each line is larger than the pipe, so the second one is still being written."""
     publish(b"".join(b"%d%s\n" % (number, b" " * 300_000) for number in range(4)), topic)
@@ -141,30 +143,32 @@ def test_messages_that_were_not_written_are_released(
         assert (int(running.stdout.readline()), running.stdout.read(1)) == (0, "1")
         running.stdout.close() if stop == "close" else running.send_signal(stop)
         assert (running.wait(60), running.stderr.read()) == (code, "Interrupted.\n" if code else "")
-    assert sorted(consume(bare, topic, 3)) == [(1, 1), (2, 1), (3, 1)]
+    assert sorted(consume(bare_cli, topic, 3)) == [(1, 1), (2, 1), (3, 1)]
 
 
 def test_output_that_cannot_be_written_acknowledges_nothing(
-    bare: Tallymq, publish: Publish, topic: str, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, publish: Publish, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     publish(b"1\n", topic)
     with Path(__file__).open(encoding="utf-8") as read_only, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", read_only)
-        failed = bare("message", "consume", topic, "--group", "g")
+        failed = bare_cli("message", "consume", topic, "--group", "g")
     assert (failed.code, "The output cannot be written" in failed.err) == (1, True)
-    assert consume(bare, topic, 1) == [(1, 1)]
+    assert consume(bare_cli, topic, 1) == [(1, 1)]
 
 
-def test_a_filter_is_set_by_a_consumer_or_an_operator_and_a_broadcast_has_its_own(bare: Tallymq, topic: str) -> None:
+def test_a_filter_is_set_by_a_consumer_or_an_operator_and_a_broadcast_has_its_own(
+    bare_cli: Tallymq, topic: str
+) -> None:
     def printed(*words: str) -> list[str]:
-        return sorted(bare("message", "consume", topic, *words).out.split())
+        return sorted(bare_cli("message", "consume", topic, *words).out.split())
 
     for number, tag in enumerate("abab"):
-        bare("message", "publish", topic, str(number), "--tag", tag, "--header", f"n={number}")
+        bare_cli("message", "publish", topic, str(number), "--tag", tag, "--header", f"n={number}")
     assert printed("--group", topic, "--tags", "a", "--where", "n > 0", "-n", "1") == ["2"]
-    assert "n > 0" in bare("group", "show", topic).out
-    cleared = bare("group", "update", topic, "--topic", topic, "--tags", "*", "--where", "", "-o", "json")
+    assert "n > 0" in bare_cli("group", "show", topic).out
+    cleared = bare_cli("group", "update", topic, "--topic", topic, "--tags", "*", "--where", "", "-o", "json")
     assert cleared.data["topic_options"] == []
     assert printed("--broadcast", "--start-at", "earliest", "--tags", "b", "-n", "2") == ["1", "3"]
-    assert "position 3" in bare("message", "consume", topic, "--broadcast", "--where", "n ~ 1").err
-    assert bare("message", "consume", topic, "--broadcast", "--group", "g").code == 2
+    assert "position 3" in bare_cli("message", "consume", topic, "--broadcast", "--where", "n ~ 1").err
+    assert bare_cli("message", "consume", topic, "--broadcast", "--group", "g").code == 2

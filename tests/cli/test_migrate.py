@@ -63,11 +63,11 @@ def tables(engine: Engine) -> set[str]:
         pytest.param("mariadb", marks=pytest.mark.needs_mariadb),
     ],
 )
-def test_alembic_creates_and_drops_the_tables(bare: Tallymq, dialect: str, follows: bool, tmp_path: Path) -> None:
+def test_alembic_creates_and_drops_the_tables(bare_cli: Tallymq, dialect: str, follows: bool, tmp_path: Path) -> None:
     (tmp_path / "versions").mkdir()
     (tmp_path / "env.py").write_text(ENVIRONMENT, encoding="utf-8")
     (tmp_path / "versions" / "8f3ac1.py").write_text(USERS_OWN, encoding="utf-8")
-    printed = bare("migrate", dialect, "--alembic", *(["--after", "8f3ac1"] if follows else []))
+    printed = bare_cli("migrate", dialect, "--alembic", *(["--after", "8f3ac1"] if follows else []))
     (tmp_path / "versions" / "tallymq_0001.py").write_text(printed.out, encoding="utf-8")
     with contextlib.ExitStack() as stack:
         if dialect == "sqlite":
@@ -87,7 +87,7 @@ def test_alembic_creates_and_drops_the_tables(bare: Tallymq, dialect: str, follo
 
 
 @pytest.mark.parametrize("follows", [False, True], ids=["branch", "after"])
-def test_a_later_revision_adds_newer_tables_and_keeps_them(bare: Tallymq, follows: bool, tmp_path: Path) -> None:
+def test_a_later_revision_adds_newer_tables_and_keeps_them(bare_cli: Tallymq, follows: bool, tmp_path: Path) -> None:
     (tmp_path / "versions").mkdir()
     (tmp_path / "env.py").write_text(ENVIRONMENT, encoding="utf-8")
     (tmp_path / "versions" / "8f3ac1.py").write_text(USERS_OWN, encoding="utf-8")
@@ -95,7 +95,7 @@ def test_a_later_revision_adds_newer_tables_and_keeps_them(bare: Tallymq, follow
 
     def apply(revision: str, *options: str) -> set[str | None]:
         """Return the outbox's indexes."""
-        printed = bare("migrate", "sqlite", "--alembic", *options)
+        printed = bare_cli("migrate", "sqlite", "--alembic", *options)
         (tmp_path / "versions" / f"{revision}.py").write_text(printed.out, encoding="utf-8")
         migrate(engine, tmp_path, "upgrade", "heads")
         return {each["name"] for each in sqlalchemy.inspect(engine).get_indexes("tallymq_outbox")}
@@ -129,7 +129,7 @@ def test_tables_are_brought_up_to_date_while_others_use_them() -> None:
                 assert made == (True,)
 
 
-def test_invalid_revision_arguments_are_rejected(bare: Tallymq) -> None:
+def test_invalid_revision_arguments_are_rejected(bare_cli: Tallymq) -> None:
     for arguments in (
         ("--alembic", "--after", "x'); import os"),
         ("--alembic", "--after", "8f3ac1", "--rev-id", "x'); import os"),
@@ -140,17 +140,17 @@ def test_invalid_revision_arguments_are_rejected(bare: Tallymq) -> None:
         ("--apply", "sqlite:///bank.db"),
         ("--rev-id", "tallymq_0002"),
     ):
-        assert bare("migrate", "sqlite", *arguments).code == Exit.USAGE
-    (item,) = bare("migrate", "sqlite", "--alembic", "-o", "json").data
+        assert bare_cli("migrate", "sqlite", *arguments).code == Exit.USAGE
+    (item,) = bare_cli("migrate", "sqlite", "--alembic", "-o", "json").data
     assert item["dialect"] == "sqlite"
     compile(item["alembic"], "tallymq_0001.py", "exec")
 
 
-def test_apply_creates_tables_that_autogenerate_leaves_alone(bare, tmp_path, monkeypatch):
+def test_apply_creates_tables_that_autogenerate_leaves_alone(bare_cli, tmp_path, monkeypatch):
     url = f"sqlite:///{tmp_path / 'new.db'}"
-    assert {each["name"] for each in bare("migrate", "--apply", url, "-o", "json").data} >= set(table_names())
+    assert {each["name"] for each in bare_cli("migrate", "--apply", url, "-o", "json").data} >= set(table_names())
     monkeypatch.setenv("TALLYMQ_DATABASE_URL", url)
-    assert bare("migrate", "--apply", "-o", "json").data == []
+    assert bare_cli("migrate", "--apply", "-o", "json").data == []
     models = sqlalchemy.MetaData()
     for name in ("account", "tallymq_messages"):
         sqlalchemy.Table(name, models, sqlalchemy.Column("id", sqlalchemy.Integer))
@@ -163,26 +163,26 @@ def test_apply_creates_tables_that_autogenerate_leaves_alone(bare, tmp_path, mon
     assert [(change, table.name) for change, table in found] == [("add_table", "account"), ("remove_table", "obsolete")]
 
 
-def test_a_url_without_apply_is_rejected_without_its_password(bare):
-    failed = bare("migrate", "postgresql://bank:hunter2@127.0.0.1/bank")
+def test_a_url_without_apply_is_rejected_without_its_password(bare_cli):
+    failed = bare_cli("migrate", "postgresql://bank:hunter2@127.0.0.1/bank")
     assert (failed.code, "--apply" in failed.err, "hunter2" in failed.err) == (Exit.USAGE, True, False)
 
 
-def test_after_head_follows_the_only_head_of_the_project(bare, tmp_path, monkeypatch):
+def test_after_head_follows_the_only_head_of_the_project(bare_cli, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     arguments = ("migrate", "sqlite", "--alembic", "--after", "head")
-    assert "alembic heads" in bare(*arguments).err
+    assert "alembic heads" in bare_cli(*arguments).err
     command.init(Config("alembic.ini"), "migrations")
     for name in ("first", "second"):
         command.revision(Config("alembic.ini"), rev_id=name)
     # A shell creates the file before it runs the command.
     (file := tmp_path / "migrations" / "versions" / "tallymq_0001.py").touch()
-    file.write_text(bare(*arguments).out, encoding="utf-8")
+    file.write_text(bare_cli(*arguments).out, encoding="utf-8")
     assert [each.revision for each in ScriptDirectory("migrations").walk_revisions()] == [
         "tallymq_0001",
         "second",
         "first",
     ]
-    assert "another --rev-id" in bare(*arguments).err
+    assert "another --rev-id" in bare_cli(*arguments).err
     command.revision(Config("alembic.ini"), rev_id="side", head="first", splice=True)
-    assert "several heads: side, tallymq_0001" in bare(*arguments, "--rev-id", "tallymq_0002").err
+    assert "several heads: side, tallymq_0001" in bare_cli(*arguments, "--rev-id", "tallymq_0002").err

@@ -34,29 +34,29 @@ def test_a_connection_that_a_proxy_forgot_is_replaced(
 
 
 def test_a_server_that_accepts_but_stays_silent_is_passed_over(
-    bare: Tallymq, server: Canned, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, server: Canned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tallymq._transport.servers.CONNECT_TIMEOUT_S", 0.2)
     server.will("ListTopics", TOPICS)
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        assert bare("--server", f"127.0.0.1:{silent.getsockname()[1]},{server.address}", "topic", "list").code == 0
+        assert bare_cli("--server", f"127.0.0.1:{silent.getsockname()[1]},{server.address}", "topic", "list").code == 0
 
 
 @pytest.mark.parametrize("ips", [["127.0.0.2", "127.0.0.1"], ["::1", "127.0.0.2", "127.0.0.1"]])
 def test_a_silent_address_of_a_name_is_passed_over(
-    bare: Tallymq, server: Canned, ips: list[str], monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, server: Canned, ips: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     serve_name(monkeypatch, NAME, lambda _: ips)
     server.will("ListTopics", TOPICS)
     port = split_address(server.address)[1]
     with socket.create_server(("127.0.0.2", port)):
-        assert bare("--server", f"{NAME}:{port}", "topic", "list").code == 0
+        assert bare_cli("--server", f"{NAME}:{port}", "topic", "list").code == 0
 
 
-def test_a_hanging_lookup_ends_with_the_timeout(bare: Tallymq, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hanging_lookup_ends_with_the_timeout(bare_cli: Tallymq, monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
     serve_name(monkeypatch, NAME, lambda _: (released.wait(60), [])[1])
-    failed = bare("--server", NAME, "--timeout", "200ms", "topic", "list")
+    failed = bare_cli("--server", NAME, "--timeout", "200ms", "topic", "list")
     released.set()
     assert (failed.code, "the name server does not answer" in failed.err) == (5, True)
 
@@ -90,9 +90,9 @@ def test_nodes_hidden_by_a_port_mapping_name_the_setting(tallymq: Tallymq, serve
 
 @pytest.mark.parametrize("form", ["tally://{0}", "tally://{0},{0}/", "\u00a0tally://{0}, tally://{0}"])
 def test_a_url_is_accepted_as_the_server(
-    bare: Tallymq, server: Canned, form: str, monkeypatch: pytest.MonkeyPatch
+    bare_cli: Tallymq, server: Canned, form: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.will("ListTopics", TOPICS)
-    assert bare("--server", form.format(server.address), "topic", "list").code == 0
+    assert bare_cli("--server", form.format(server.address), "topic", "list").code == 0
     monkeypatch.setenv("TALLYMQ_SERVER", form.format(server.address))
-    assert bare("topic", "list").code == 0
+    assert bare_cli("topic", "list").code == 0

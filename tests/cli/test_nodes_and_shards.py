@@ -29,9 +29,9 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture
-def program(bare: Tallymq, three: Cluster) -> Tallymq:
+def program(bare_cli: Tallymq, three: Cluster) -> Tallymq:
     """Runs the CLI with one node's address and JSON output."""
-    return lambda *words: bare("--server", three.nodes[0].client_address, "--timeout", "60s", "-o", "json", *words)
+    return lambda *words: bare_cli("--server", three.nodes[0].client_address, "--timeout", "60s", "-o", "json", *words)
 
 
 def healthy(program: Tallymq) -> Outcome:
@@ -132,9 +132,9 @@ def test_three_healthy_nodes_report_no_problem(program: Tallymq) -> None:
     assert (data["nodes"], data["nodes_answering"], data["shards"], data["shards_led"]) == (3, 3, 4, 4)
 
 
-def test_no_reachable_node_has_its_own_exit_code(bare: Tallymq) -> None:
+def test_no_reachable_node_has_its_own_exit_code(bare_cli: Tallymq) -> None:
     for words in (("cluster", "health"), ("node", "list"), ("shard", "list")):
-        nobody = bare("--server", f"127.0.0.1:{free_port()}", "-o", "json", *words)
+        nobody = bare_cli("--server", f"127.0.0.1:{free_port()}", "-o", "json", *words)
         assert (nobody.code, nobody.error["name"], nobody.out) == (5, "UNAVAILABLE", "")
 
 

@@ -297,7 +297,7 @@ def test_cancelling_prints_the_current_state(tallymq: Tallymq) -> None:
     assert (cancelled.code, cancelled.data["operation"]["stage"], cancelled.data["steps"]) == (0, "cancelled", [])
 
 
-def test_the_death_of_the_node_it_talked_to_is_survived(bare: Tallymq, server: Canned, other: Canned) -> None:
+def test_the_death_of_the_node_it_talked_to_is_survived(bare_cli: Tallymq, server: Canned, other: Canned) -> None:
     """The first node names the second and goes silent. The second reports the outcome."""
     status = admin.NodeStatus(node="node-2", client_address=other.address, connected=True)
     report = admin.NodeReport(version="1")
@@ -309,7 +309,7 @@ def test_the_death_of_the_node_it_talked_to_is_survived(bare: Tallymq, server: C
     be_a_cluster(other)
     other.will("GetNode", admin.GetNodeReply(cluster="tally", node=status, report=report))
     other.will("ListNodes", admin.ListNodesReply(cluster="tally", node="node-2", nodes=[first, status]))
-    waited = bare("--server", server.address, "operation", "wait", str(NUMBER), "-o", "json")
+    waited = bare_cli("--server", server.address, "operation", "wait", str(NUMBER), "-o", "json")
     assert (waited.code, waited.data["stage"]) == (0, "done")
     assert len(other.asked["GetOperation"]) == 1
 

@@ -32,8 +32,8 @@ def command_lines(command: click.Command, words: tuple[str, ...] = ()) -> Iterat
 
 
 @pytest.mark.parametrize("words", [pytest.param(words, id=" ".join(words)) for words in command_lines(root)])
-def test_every_command_has_help_with_an_example(bare: Tallymq, words: tuple[str, ...]) -> None:
-    helped = bare(*words, "--help")
+def test_every_command_has_help_with_an_example(bare_cli: Tallymq, words: tuple[str, ...]) -> None:
+    helped = bare_cli(*words, "--help")
     assert helped.code == 0
     assert helped.err == ""
     example = helped.out.partition("Example")[2]
@@ -42,15 +42,15 @@ def test_every_command_has_help_with_an_example(bare: Tallymq, words: tuple[str,
     assert is_noun or " ".join(("tallymq", *words)) in example
 
 
-def test_the_version_is_that_of_the_package(bare: Tallymq) -> None:
-    shown = bare("--version")
+def test_the_version_is_that_of_the_package(bare_cli: Tallymq) -> None:
+    shown = bare_cli("--version")
     assert shown.code == 0
     assert shown.out.startswith("tallymq 0.")
 
 
 @pytest.mark.parametrize("words", [("topik",), ("topic", "make"), ("topic", "create"), ("--colour", "topic", "list")])
-def test_a_wrong_command_line_is_a_usage_error(bare: Tallymq, words: tuple[str, ...]) -> None:
-    wrong = bare(*words)
+def test_a_wrong_command_line_is_a_usage_error(bare_cli: Tallymq, words: tuple[str, ...]) -> None:
+    wrong = bare_cli(*words)
     assert (wrong.code, wrong.out) == (2, "")
     assert "Usage: tallymq" in wrong.err
 
@@ -58,35 +58,35 @@ def test_a_wrong_command_line_is_a_usage_error(bare: Tallymq, words: tuple[str, 
 @pytest.mark.parametrize(
     "words", [("-o", "json", "topik"), ("topic", "create", "--output", "json"), ("--colour", "topic", "list", "-ojson")]
 )
-def test_a_usage_error_is_reported_as_json_too(bare: Tallymq, words: tuple[str, ...]) -> None:
-    wrong = bare(*words)
+def test_a_usage_error_is_reported_as_json_too(bare_cli: Tallymq, words: tuple[str, ...]) -> None:
+    wrong = bare_cli(*words)
     assert (wrong.code, wrong.out, len(wrong.err.splitlines())) == (2, "", 1)
     assert (wrong.error["exit_code"], wrong.error["definite"], wrong.error["name"]) == (2, True, None)
 
 
-def test_text_that_is_not_utf_8_is_a_usage_error(bare: Tallymq) -> None:
-    assert bare("topic", "show", os.fsdecode(b"\xff")).code == 2
+def test_text_that_is_not_utf_8_is_a_usage_error(bare_cli: Tallymq) -> None:
+    assert bare_cli("topic", "show", os.fsdecode(b"\xff")).code == 2
 
 
-def test_explain_knows_every_code_by_code_and_by_name(bare: Tallymq) -> None:
-    listed = bare("explain", "-o", "json").data
+def test_explain_knows_every_code_by_code_and_by_name(bare_cli: Tallymq) -> None:
+    listed = bare_cli("explain", "-o", "json").data
     assert [(item["code"], item["name"]) for item in listed] == [(row.code, row.name) for row in REFUSALS + CLIENT]
-    by_code, by_name = (bare("explain", word, "-o", "json").data for word in ("tmq-txn-003", "ALREADY_COMMITTED"))
+    by_code, by_name = (bare_cli("explain", word, "-o", "json").data for word in ("tmq-txn-003", "ALREADY_COMMITTED"))
     assert by_code == by_name
     assert by_code["exit_code"] == 4
-    of_the_client = bare("explain", "TMQ-SDK-004", "-o", "json").data
+    of_the_client = bare_cli("explain", "TMQ-SDK-004", "-o", "json").data
     assert (of_the_client["name"], of_the_client["status"], of_the_client["exit_code"]) == ("UNAVAILABLE", None, None)
-    people = bare("explain", "TMQ-RAFTLOG-003")
+    people = bare_cli("explain", "TMQ-RAFTLOG-003")
     assert "it may have happened" in people.out
 
 
-def test_explain_of_an_unknown_code_is_not_found(bare: Tallymq) -> None:
-    assert bare("explain", "TMQ-NOBODY-001").code == 3
+def test_explain_of_an_unknown_code_is_not_found(bare_cli: Tallymq) -> None:
+    assert bare_cli("explain", "TMQ-NOBODY-001").code == 3
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
-def test_completion_prints_a_script_that_asks_the_program(bare: Tallymq, shell: str) -> None:
-    printed = bare("completion", shell)
+def test_completion_prints_a_script_that_asks_the_program(bare_cli: Tallymq, shell: str) -> None:
+    printed = bare_cli("completion", shell)
     assert printed.code == 0
     assert f"_TALLYMQ_COMPLETE={shell}_complete" in printed.out
 
@@ -166,17 +166,17 @@ def test_addresses_are_read_with_the_usual_port() -> None:
 
 
 @pytest.mark.parametrize("dialect", ["sqlite", "postgresql", "mysql", "mariadb"])
-def test_migrate_prints_statements_that_a_database_reads(bare: Tallymq, dialect: str) -> None:
-    printed = bare("migrate", dialect)
+def test_migrate_prints_statements_that_a_database_reads(bare_cli: Tallymq, dialect: str) -> None:
+    printed = bare_cli("migrate", dialect)
     assert printed.code == 0
     statement = r"(DO .+ THEN )?CREATE (TABLE|INDEX) IF NOT EXISTS tallymq_"
     made = [line for line in printed.out.splitlines() if re.match(statement, line)]
     assert len(made) == printed.out.count(";\n") >= 2
-    assert [item["sql"] for item in bare("migrate", dialect, "-o", "json").data] == [sql[:-1] for sql in made]
+    assert [item["sql"] for item in bare_cli("migrate", dialect, "-o", "json").data] == [sql[:-1] for sql in made]
 
 
-def test_the_sqlite_tables_can_be_made_twice(bare: Tallymq) -> None:
-    script = bare("migrate", "sqlite").out
+def test_the_sqlite_tables_can_be_made_twice(bare_cli: Tallymq) -> None:
+    script = bare_cli("migrate", "sqlite").out
     with sqlite3.connect(":memory:") as database:
         database.executescript(script + script)
         names = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}

@@ -216,25 +216,25 @@ def test_the_status_is_that_of_the_node(node: Tallymq, cluster: Cluster) -> None
 
 
 @pytest.mark.soak
-def test_any_node_of_a_cluster_may_be_asked(bare: Tallymq, tmp_path: Path) -> None:
+def test_any_node_of_a_cluster_may_be_asked(bare_cli: Tallymq, tmp_path: Path) -> None:
     with Cluster.create(tmp_path, node_count=3) as three:
         three.start()
         for node in three.nodes:
             words = ("--server", node.client_address, "--timeout", "60s", "-o", "json")
             topic = f"from-{node.name}"
-            assert bare(*words, "topic", "create", topic, "--queues", "8").code == 0
+            assert bare_cli(*words, "topic", "create", topic, "--queues", "8").code == 0
             for key in range(8):
-                assert bare(*words, "message", "publish", topic, "x", "--key", str(key)).code == 0
-            assert len(bare(*words, "message", "tail", topic, "-n", "20").out.splitlines()) == 8
+                assert bare_cli(*words, "message", "publish", topic, "x", "--key", str(key)).code == 0
+            assert len(bare_cli(*words, "message", "tail", topic, "-n", "20").out.splitlines()) == 8
         victim = three.node(three.wait_leaders()[0])
         victim.kill()
         everyone = ("--server", three.addresses, "--timeout", "60s")
-        assert bare(*everyone, "topic", "create", "after", "--queues", "8").code == 0
+        assert bare_cli(*everyone, "topic", "create", "after", "--queues", "8").code == 0
 
 
 @pytest.mark.parametrize("compression", ["zstd", "lz4"])
 def test_a_compressed_message_is_shown_as_it_was_published(
-    node: Tallymq, bare: Tallymq, cluster: Cluster, topic: str, compression: Literal["zstd", "lz4"]
+    node: Tallymq, bare_cli: Tallymq, cluster: Cluster, topic: str, compression: Literal["zstd", "lz4"]
 ) -> None:
     text = "from Li Lei to Han Meimei, 100 yuan; " * 100
     with Tally(cluster.url, compression=compression) as tally:
@@ -242,7 +242,7 @@ def test_a_compressed_message_is_shown_as_it_was_published(
     got = node("message", "get", receipt.id).data
     assert (got["compression"], got["plain_bytes"], got["body"]) == (compression, len(text), text)
     assert node("message", "get", receipt.id, "--raw").out == text
-    assert text in bare("--server", cluster.addresses, "message", "tail", topic).out
+    assert text in bare_cli("--server", cluster.addresses, "message", "tail", topic).out
 
 
 def test_an_oversized_message_is_rejected_permanently(node: Tallymq) -> None:

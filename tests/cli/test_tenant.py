@@ -21,11 +21,11 @@ def cluster(tmp_path_factory):
 
 
 @pytest.fixture
-def cli(bare, cluster):
-    return lambda line: bare("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *line.split())
+def cli(bare_cli, cluster):
+    return lambda line: bare_cli("--server", cluster.addresses, "--timeout", "60s", "-o", "json", *line.split())
 
 
-def test_a_tenants_life(cli, bare, cluster):
+def test_a_tenants_life(cli, bare_cli, cluster):
     created = cli("tenant create acme/ --max-rate 5,000/s --max-byte-rate 10MB/s --max-topics 1").data
     assert (created["name"], created["messages_per_second"], created["bytes_per_second"]) == ("acme", 5_000, 10**7)
     assert "already exists with other quotas" in cli("tenant create acme --max-topics 9").err
@@ -33,7 +33,7 @@ def test_a_tenants_life(cli, bare, cluster):
     assert cli("user quota acme/bob --max-in-doubt 7").data["quotas"]["in_doubt"] == 7
     assert [each["name"] for each in cli("tenant show acme").data["users"]] == ["acme/bob"]
     assert cli("topic create acme/a").code == Exit.OK
-    assert "1 of 1" in bare("--server", cluster.addresses, "tenant", "usage", "acme").out
+    assert "1 of 1" in bare_cli("--server", cluster.addresses, "tenant", "usage", "acme").out
     for line, error in (
         ("topic create acme/b", "QUOTA_EXCEEDED"),
         ("tenant delete acme --yes", "TENANT_NOT_EMPTY"),

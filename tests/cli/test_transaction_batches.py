@@ -62,7 +62,7 @@ def test_a_shard_without_a_leader_leaves_the_work_partly_done(tallymq, server, p
 
 
 @pytest.mark.long
-def test_three_nodes_decide_exactly_the_selected_transactions(bare, tmp_path):
+def test_three_nodes_decide_exactly_the_selected_transactions(bare_cli, tmp_path):
     with Cluster.create(tmp_path, 3) as cluster:
         cluster.start()
         prepared = {}
@@ -73,7 +73,7 @@ def test_three_nodes_decide_exactly_the_selected_transactions(bare, tmp_path):
 
         def decide(*words):
             connection = "--server", cluster.addresses, "--timeout", "60s"
-            ended = bare(*connection, "transaction", *words, "--reason", "retired", "--yes", "-o", "json")
+            ended = bare_cli(*connection, "transaction", *words, "--reason", "retired", "--yes", "-o", "json")
             assert ended.code == Exit.OK, ended.err
             return {each["transaction_id"]: each["state"] for each in ended.data}
 

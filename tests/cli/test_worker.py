@@ -77,8 +77,8 @@ def _project(tmp_path, monkeypatch):
 @pytest.mark.parametrize(
     "target", ["shop:make()", "shop:make_async", "shop.py:Settings.factory", "deep/shop_app/main.py"]
 )
-def test_the_client_is_found_and_run(bare, target):
-    ran = bare("worker", target, "--topic", "t")
+def test_the_client_is_found_and_run(bare_cli, target):
+    ran = bare_cli("worker", target, "--topic", "t")
     assert (ran.code, ran.out, ran.err) == (0, "handled\n", "t: group g, 8 at once\n")
 
 
@@ -103,8 +103,8 @@ def test_the_client_is_found_and_run(bare, target):
         ("shop:make --server a:1", "--server does not apply"),
     ],
 )
-def test_a_wrong_name_is_explained_without_a_traceback(bare, words, said):
-    ran = bare("worker", *words.split())
+def test_a_wrong_name_is_explained_without_a_traceback(bare_cli, words, said):
+    ran = bare_cli("worker", *words.split())
     assert ran.code == 2
     assert said in ran.err
     assert "Traceback" not in ran.err
@@ -114,8 +114,8 @@ def test_a_wrong_name_is_explained_without_a_traceback(bare, words, said):
     ("target", "said"),
     [("shop_broken", "No module named 'shop_lacks_this'"), ("shop_typo", "SyntaxError"), ("shop:failing", "1 / 0")],
 )
-def test_an_error_in_the_users_code_keeps_its_traceback(bare, target, said):
-    ran = bare("worker", target)
+def test_an_error_in_the_users_code_keeps_its_traceback(bare_cli, target, said):
+    ran = bare_cli("worker", target)
     assert ran.code == 1
     assert said in ran.err
     assert f'{target.partition(":")[0]}.py", line ' in ran.err

@@ -63,7 +63,7 @@ kit = kit_fixture(USUAL_ADAPTERS)
 
 
 @pytest.fixture
-def place() -> Iterator[Broker]:
+def memory_broker() -> Iterator[Broker]:
     """An in-memory broker."""
     with Broker() as made:
         yield made
@@ -86,7 +86,7 @@ def url(request):
 
 
 @pytest.fixture
-def name():
+def unique_name():
     """A name that no other test uses."""
     return f"n-{secrets.token_hex(6)}"
 

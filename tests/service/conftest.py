@@ -41,7 +41,7 @@ async def instant_eager(tmp_path: Path) -> AsyncIterator[Running]:
 
 
 @pytest.fixture
-async def first(tmp_path: Path) -> AsyncIterator[Running]:
+async def leader(tmp_path: Path) -> AsyncIterator[Running]:
     """The leader of every shard of a three-node cluster on the instant host, after its startup writes."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         await settle(node)
@@ -49,7 +49,7 @@ async def first(tmp_path: Path) -> AsyncIterator[Running]:
 
 
 @pytest.fixture
-def made(tmp_path: Path) -> certificates.Authority:
+def authority(tmp_path: Path) -> certificates.Authority:
     return certificates.Authority(tmp_path / "authority")
 
 

@@ -195,11 +195,11 @@ def test_an_encoder_that_is_no_function_is_rejected_at_once(encoder: object) -> 
         Tally(encoder=encoder)
 
 
-def test_the_encoder_applies_to_every_publish_method(place: Broker, path: Path) -> None:
-    place.create_topic("t")
+def test_the_encoder_applies_to_every_publish_method(memory_broker: Broker, path: Path) -> None:
+    memory_broker.create_topic("t")
     engine = create_engine(f"sqlite:///{path}")
     sessions = sessionmaker(engine)
-    with Tally(place.url, group="bank", checker=f"sqlite:///{path}", encoder=fractions) as tally:
+    with Tally(memory_broker.url, group="bank", checker=f"sqlite:///{path}", encoder=fractions) as tally:
         tally.publish("t", Fraction(1, 7))
         tally.prepare("t", Fraction(2, 7)).commit()
         with closing(sqlite3.connect(path)) as connection, tally.transaction(connection) as transaction:
@@ -208,27 +208,27 @@ def test_the_encoder_applies_to_every_publish_method(place: Broker, path: Path) 
         with sessions.begin() as session:
             tally.publish(session, "t", Fraction(4, 7))
     engine.dispose()
-    assert sorted(each.json() for each in place.messages("t")) == [[1, 7], [2, 7], [3, 7], [4, 7]]
+    assert sorted(each.json() for each in memory_broker.messages("t")) == [[1, 7], [2, 7], [3, 7], [4, 7]]
 
 
-async def test_the_encoder_applies_to_the_async_client(place: Broker, path: Path) -> None:
-    place.create_topic("t")
-    async with AsyncTally(place.url, group="bank", checker=f"sqlite:///{path}", encoder=fractions) as tally:
+async def test_the_encoder_applies_to_the_async_client(memory_broker: Broker, path: Path) -> None:
+    memory_broker.create_topic("t")
+    async with AsyncTally(memory_broker.url, group="bank", checker=f"sqlite:///{path}", encoder=fractions) as tally:
         await tally.publish("t", Fraction(1, 7))
         await (await tally.prepare("t", Fraction(2, 7))).commit()
         async with aiosqlite.connect(path) as connection, tally.transaction(connection) as transaction:
             transaction.publish("t", Fraction(3, 7))
-    assert sorted(each.json() for each in place.messages("t")) == [[1, 7], [2, 7], [3, 7]]
+    assert sorted(each.json() for each in memory_broker.messages("t")) == [[1, 7], [2, 7], [3, 7]]
 
 
-def test_a_handler_gets_a_binary_key_intact_after_the_delay(place: Broker) -> None:
-    place.create_topic("t")
+def test_a_handler_gets_a_binary_key_intact_after_the_delay(memory_broker: Broker) -> None:
+    memory_broker.create_topic("t")
     seen: list[Message] = []
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.consumer("t", group="g")(lambda received: seen.append(received))
         tally.start()
         assert tally.publish("t", Line(Decimal(2)), key=b"\xfe", delay=timedelta(hours=1)).offset is None
-        place.advance(3_601)
+        memory_broker.advance(3_601)
         (received,) = wait_for("the delayed message", lambda: seen)
     assert (received.key_bytes, received.key, received.as_(Line)) == (b"\xfe", "\ufffd", Line(Decimal(2)))
     assert replace(received, body=b"").key_bytes == b"\xfe"
@@ -263,6 +263,6 @@ def test_retry_later_takes_seconds_or_a_timedelta() -> None:
 
 
 @pytest.mark.parametrize("space", [" ", "\u00a0", "\u202f", "\r\n", "\ufeff", "\u200b"], ids=ascii)
-def test_spaces_around_a_url_and_its_addresses_are_ignored(space: str, place: Broker) -> None:
+def test_spaces_around_a_url_and_its_addresses_are_ignored(space: str, memory_broker: Broker) -> None:
     assert Tally(f"{space}tally://a:1{space},{space}b/{space}").settings.addresses == ("a:1", "b:7070")
-    assert Tally(f"{space}{place.url}{space}").settings.transport.owner is place
+    assert Tally(f"{space}{memory_broker.url}{space}").settings.transport.owner is memory_broker

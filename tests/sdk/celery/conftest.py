@@ -29,36 +29,36 @@ def processes(tmp_path):
 
 
 @pytest.fixture
-def tally(place):
-    with Tally(place.url) as made:
+def tally(memory_broker):
+    with Tally(memory_broker.url) as made:
         yield made
 
 
 @pytest.fixture
-def connect(place, tally):
+def connect(memory_broker, tally):
     """Return a function that gives an app and a connection, with these transport options."""
     with ExitStack() as stack:
 
         def make(**options):
             options = {"client": tally, "backoff": "1ms", **options}
-            app = create_app({"broker_url": f"tally+{place.url}", "broker_transport_options": options})
+            app = create_app({"broker_url": f"tally+{memory_broker.url}", "broker_transport_options": options})
             return stack.enter_context(app), stack.enter_context(app.connection())
 
         yield make
 
 
 @pytest.fixture(params=["half", "outbox"])
-def shop_client(request, place, path):
+def shop_client(request, memory_broker, path):
     """The client of `shop`, in each mode."""
-    with Tally(place.url, group="shop", checker=f"sqlite:///{path}", mode=request.param) as made:
+    with Tally(memory_broker.url, group="shop", checker=f"sqlite:///{path}", mode=request.param) as made:
         yield made
 
 
 @pytest.fixture
-def shop(place, shop_client, path):
+def shop(memory_broker, shop_client, path):
     engine = create_engine(f"sqlite:///{path}")
     Base.metadata.create_all(engine)
-    made = Shop(place, shop_client, sessionmaker(engine))
+    made = Shop(memory_broker, shop_client, sessionmaker(engine))
     with made.app, made.connection:
         yield made
     engine.dispose()

@@ -20,11 +20,11 @@ def is_scoped():
 
 
 @pytest.fixture
-def shop(place, path, is_scoped):
+def shop(memory_broker, path, is_scoped):
     engine = create_engine(f"sqlite:///{path}")
     sessions = scoped_session(sessionmaker(engine)) if is_scoped else sessionmaker(engine)
-    with Tally(place.url, group="shop", checker=engine) as tally:
-        made = Shop(place, tally, sessions)
+    with Tally(memory_broker.url, group="shop", checker=engine) as tally:
+        made = Shop(memory_broker, tally, sessions)
 
         @made.app.task(base=InboxTask, bind=True, name="steps", shared=False)
         def steps(task, names):

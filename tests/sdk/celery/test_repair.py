@@ -73,7 +73,7 @@ def test_the_task_that_a_repaired_task_sends_again_does_not_run_twice(shop, repa
 
 
 @pytest.mark.parametrize("how", ["delay", "retry"])
-def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, place, path, how):
+def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repair, memory_broker, path, how):
     retries = []
 
     @shop.app.task(name="mail", shared=False)
@@ -96,7 +96,7 @@ def test_a_repaired_task_is_held_rather_than_send_a_plain_task_again(shop, repai
         shop.finish(1)
     failure = shop.run(message := shop.take()).retval
     InboxRequest(message, app=shop.app, task=order).on_failure(failure)
-    (letter,) = wait_for("the dead letter", lambda: place.dead_letters("celery.celery", "celery"))
+    (letter,) = wait_for("the dead letter", lambda: memory_broker.dead_letters("celery.celery", "celery"))
     assert (letter.reason.partition(":")[0], balance(path)) == ("repair held", 999)
     assert repair(skip_held=True).repaired == 1
     retries.append(0)

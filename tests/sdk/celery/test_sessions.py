@@ -93,9 +93,9 @@ def test_a_session_that_was_begun_in_another_context_carries_tasks_once_it_is_us
     assert shop.sent() == []
 
 
-async def test_concurrent_async_sessions_each_carry_their_own_tasks(place, shop_client, path):
+async def test_concurrent_async_sessions_each_carry_their_own_tasks(memory_broker, shop_client, path):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
-    shop, both = Shop(place, shop_client, async_sessionmaker(engine)), asyncio.Barrier(2)
+    shop, both = Shop(memory_broker, shop_client, async_sessionmaker(engine)), asyncio.Barrier(2)
 
     async def request(name):
         with suppress(KeyError):
@@ -127,10 +127,10 @@ def test_an_inbox_task_takes_effect_once_and_its_retry_survives_the_rollback(sho
     assert (balance(path), shop.sent()) == (999, ["receipt"])
 
 
-def test_an_inbox_task_follows_the_guard_of_its_client(place, path):
+def test_an_inbox_task_follows_the_guard_of_its_client(memory_broker, path):
     engine = create_engine(f"sqlite:///{path}")
-    with Tally(place.url, service="shop", database=engine, guard="connection") as tally:
-        shop = Shop(place, tally, sessionmaker(engine))
+    with Tally(memory_broker.url, service="shop", database=engine, guard="connection") as tally:
+        shop = Shop(memory_broker, tally, sessionmaker(engine))
 
         @shop.app.task(base=InboxTask, bind=True, name="debit", shared=False)
         def debit(self, is_beneath):
@@ -147,7 +147,7 @@ def test_an_inbox_task_follows_the_guard_of_its_client(place, path):
     engine.dispose()
 
 
-def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, shop_client, place, path):
+def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, shop_client, memory_broker, path):
     def reconcile(**options):
         wait_for("the acknowledgements", lambda: not shop_client.admin.describe_group("celery").lag)
         return shop_client.admin.reconcile("celery", "celery.celery", inbox=f"sqlite:///{path}", **options)
@@ -165,12 +165,12 @@ def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, shop_
 
 
 @pytest.mark.usefixtures("no_waiting")
-def test_a_worker_prunes_the_inbox_and_a_task_from_before_that_does_not_run_again(place, path, monkeypatch):
+def test_a_worker_prunes_the_inbox_and_a_task_from_before_that_does_not_run_again(memory_broker, path, monkeypatch):
     monkeypatch.setattr(upkeep, "RETRY_S_MAX", 0.02)
     monkeypatch.setattr(upkeep, "PASS_MS_MIN", 1)
     engine = create_engine(f"sqlite:///{path}")
-    with Tally(place.url, group="shop", checker=engine, inbox_keep="1ms") as tally:
-        shop = Shop(place, tally, sessionmaker(engine))
+    with Tally(memory_broker.url, group="shop", checker=engine, inbox_keep="1ms") as tally:
+        shop = Shop(memory_broker, tally, sessionmaker(engine))
         with shop.app, shop.connection:
             shop.debit().delay()
             message = shop.finish(1)
@@ -181,7 +181,7 @@ def test_a_worker_prunes_the_inbox_and_a_task_from_before_that_does_not_run_agai
             task, replayed = shop.app.tasks["debit"], shop.take()
             request = symbol_by_name(task.Request)(replayed, app=shop.app, task=task)
             request.on_failure(shop.run(replayed).retval)
-            (letter,) = wait_for("its dead letter", lambda: place.dead_letters(topic, group))
+            (letter,) = wait_for("its dead letter", lambda: memory_broker.dead_letters(topic, group))
             assert (letter.reason[:12], tally.admin.redrive_dead_letters(group, topic)) == ("inbox pruned", 0)
     engine.dispose()
 

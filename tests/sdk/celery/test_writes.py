@@ -53,14 +53,14 @@ def engine(request, tmp_path_factory):
 
 
 @pytest.fixture
-def tally(place, engine):
-    with Tally(place.url, group="shop", checker=engine) as made:
+def tally(memory_broker, engine):
+    with Tally(memory_broker.url, group="shop", checker=engine) as made:
         yield made
 
 
 @pytest.fixture
-def shop(place, tally, engine):
-    made = Shop(place, tally, sessionmaker(engine))
+def shop(memory_broker, tally, engine):
+    made = Shop(memory_broker, tally, sessionmaker(engine))
     with made.app, made.connection:
         yield made
 
@@ -150,13 +150,13 @@ def test_a_commit_takes_its_tasks_although_a_later_reader_was_left_open(shop):
     assert shop.sent() == ["after a forgotten reader"]
 
 
-def test_a_task_from_a_commit_hook_joins_that_commit_although_the_hook_has_read(place, tally, engine):
+def test_a_task_from_a_commit_hook_joins_that_commit_although_the_hook_has_read(memory_broker, tally, engine):
     def hook(_session):
         reader.scalar(text("SELECT 1"))
         shop.app.send_task("from a hook")
 
     event.listen(sessions := sessionmaker(engine), "before_commit", hook, once=True)
-    shop = Shop(place, tally, sessions)
+    shop = Shop(memory_broker, tally, sessions)
     with shop.app, shop.connection:
         with sessions() as reader, sessions.begin():
             pass
@@ -204,9 +204,9 @@ def test_a_database_that_cannot_answer_withholds_the_task(shop, caplog):
     assert (shop.sent(), caplog.text.count("1 tasks were not sent")) == ([], 1)
 
 
-async def test_an_async_session_asks_too(place, tally, engine):
+async def test_an_async_session_asks_too(memory_broker, tally, engine):
     other = create_async_engine(engine.url.set(drivername=f"{engine.name}+{ASYNC_DRIVERS[engine.name]}"))
-    shop = Shop(place, tally, async_sessionmaker(other))
+    shop = Shop(memory_broker, tally, async_sessionmaker(other))
     with shop.app, shop.connection:
         for sql in (f"{DEBIT} RETURNING amount" if engine.name == "sqlite" else "SELECT spend()", READS[0]):
             async with shop.sessions() as session:

@@ -38,8 +38,8 @@ def test_the_final_exception_is_an_error_under_the_operators_policy(request, cap
     assert "private" not in caplog.text
 
 
-def test_a_loop_logs_its_reason_and_no_error_for_a_release_or_a_success(place, caplog):
-    with Tally(place.url) as tally:
+def test_a_loop_logs_its_reason_and_no_error_for_a_release_or_a_success(memory_broker, caplog):
+    with Tally(memory_broker.url) as tally:
         tally.publish("jobs", "x")
         tally.publish("jobs", "y")
         with tally.receive("jobs", group="g", retry=Retry(1, "1s")) as messages:
@@ -50,10 +50,10 @@ def test_a_loop_logs_its_reason_and_no_error_for_a_release_or_a_success(place, c
     assert logged.getMessage().endswith("after attempt 1: out of paper")
 
 
-def test_a_storm_logs_a_few_errors_in_each_window(place, caplog):
-    with Tally(place.url) as tally:
+def test_a_storm_logs_a_few_errors_in_each_window(memory_broker, caplog):
+    with Tally(memory_broker.url) as tally:
         tally.publish("jobs", "x")
-    (message,) = place.messages("jobs")
+    (message,) = memory_broker.messages("jobs")
     log = DeadLetterLog("g")
     for second in range(2 * int(WINDOW_S)):
         log.note(message, KeyError(), now_s=second)

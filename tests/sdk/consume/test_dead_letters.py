@@ -45,8 +45,8 @@ def test_dead_letters_are_listed_and_redriven_for_their_group_only(tally):
         admin.delete_dead_letters(group, topic, reason="")
 
 
-def test_a_run_repeats_no_call_and_passes_over_what_dies_again(place):
-    with Tally(place.url) as tally:
+def test_a_run_repeats_no_call_and_passes_over_what_dies_again(memory_broker):
+    with Tally(memory_broker.url) as tally:
         tally.admin.create_topic("t", queues=1)
         kill(tally, "t", "g", 3)
         wait_dead(tally, "t", "g", 3)
@@ -54,7 +54,9 @@ def test_a_run_repeats_no_call_and_passes_over_what_dies_again(place):
         while not walk.is_done:
             is_real, before = not walk.request.dry_run, walk.count
             # Every reply is lost once.
-            replies = [place._core.admin.answer("RedriveDeadLetters", walk.request.SerializeToString()) for _ in "12"]
+            replies = [
+                memory_broker._core.admin.answer("RedriveDeadLetters", walk.request.SerializeToString()) for _ in "12"
+            ]
             walk.answered(replies[1])
             if is_real:
                 assert ([each.count for each in replies], walk.count) == ([1, 0], before + 1)
@@ -62,12 +64,12 @@ def test_a_run_repeats_no_call_and_passes_over_what_dies_again(place):
                 wait_dead(tally, "t", "g", 3)
         assert [each.reason for each in tally.admin.list_dead_letters("g", "t")] == ["again"] * 3
         assert tally.admin.redrive_dead_letters("g", "t") == 3
-        assert len(place.messages("t")) == 3
+        assert len(memory_broker.messages("t")) == 3
 
 
-def test_the_command_line(cluster, topic, bare):
+def test_the_command_line(cluster, topic, bare_cli):
     def run(verb, *words):
-        return bare("--server", cluster.addresses, "-o", "json", "dead-letter", verb, topic, topic, *words)
+        return bare_cli("--server", cluster.addresses, "-o", "json", "dead-letter", verb, topic, topic, *words)
 
     with Tally(cluster.url) as tally:
         ids = kill(tally, topic, topic, 4)
@@ -82,5 +84,5 @@ def test_the_command_line(cluster, topic, bare):
     assert [run("show", ids[0]).code, run("redrive", "--id", ids[0]).code] == [3, 3]
     assert run("delete", "--reason", "odd", "--yes").data["deleted"] == 2
     assert run("redrive", "--rate", "100", "--yes").data["redriven"] == 1
-    tail = bare("--server", cluster.addresses, "-o", "json", "message", "tail", topic, "-n", "1")
+    tail = bare_cli("--server", cluster.addresses, "-o", "json", "message", "tail", topic, "-n", "1")
     assert json.loads(tail.out)["message_id"] in ids[2:]

@@ -23,9 +23,9 @@ ONCE = Retry(1, "1s")
 
 
 @pytest.mark.sample(7)
-async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place):
-    place.create_topic("transfers", 1, order="key")
-    tally = kit.client(place.url, group="bank-b", checker=kit.where, inbox=kit.sessions or kit.where)
+async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, memory_broker):
+    memory_broker.create_topic("transfers", 1, order="key")
+    tally = kit.client(memory_broker.url, group="bank-b", checker=kit.where, inbox=kit.sessions or kit.where)
     calls = []
 
     async def credit(message, db):
@@ -40,17 +40,17 @@ async def test_a_group_commits_once_and_a_failing_message_fails_alone(kit, place
         kit.as_handler(credit)
     )
     async with Running(tally, kit):
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
     assert calls == [1, 2, 4, 8, 16, 32, 16, 32, 64]
-    assert [message.json() for message in place.messages("answers")] == [1, 2, 4, 8, 16, 64]
-    assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [32]
-    assert (kit.bank.balance(), len(place.transactions())) == (1_095, 3)
+    assert [message.json() for message in memory_broker.messages("answers")] == [1, 2, 4, 8, 16, 64]
+    assert [letter.message.json() for letter in memory_broker.dead_letters("transfers", "bank-b")] == [32]
+    assert (kit.bank.balance(), len(memory_broker.transactions())) == (1_095, 3)
 
 
 @pytest.mark.parametrize("kit", SQLITE_ADAPTERS, indirect=True)
-async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(kit, place, caplog):
-    place.create_topic("transfers", 1)
-    tally = kit.client(place.url, inbox=kit.sessions or kit.where)
+async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(kit, memory_broker, caplog):
+    memory_broker.create_topic("transfers", 1)
+    tally = kit.client(memory_broker.url, inbox=kit.sessions or kit.where)
 
     async def credit(message, db):
         raise_if(KeyError() if message.json() == 2 else None)
@@ -63,15 +63,15 @@ async def test_a_handler_that_commits_by_itself_loses_no_message_of_its_group(ki
         kit.as_handler(credit)
     )
     async with Running(tally, kit):
-        await place.until_idle(WAIT_S)
-    assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [2]
+        await memory_broker.until_idle(WAIT_S)
+    assert [letter.message.json() for letter in memory_broker.dead_letters("transfers", "bank-b")] == [2]
     assert (kit.bank.balance(), caplog.text.count("a transaction for each message")) == (1_005, 0)
 
 
 @pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
-async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit, place, caplog):
-    place.create_topic("transfers", 1)
-    tally = kit.client(place.url, inbox=kit.sessions or kit.where)
+async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit, memory_broker, caplog):
+    memory_broker.create_topic("transfers", 1)
+    tally = kit.client(memory_broker.url, inbox=kit.sessions or kit.where)
 
     async def credit(message, db):
         await done(kit.run(db, ADD + str(message.json())))
@@ -85,7 +85,7 @@ async def test_a_handler_that_commits_and_then_fails_loses_no_other_message(kit,
         kit.as_handler(credit)
     )
     async with Running(tally, kit):
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
     assert (kit.bank.balance(), caplog.text.count("a transaction for each message")) == (1_007, 1)
 
 
@@ -100,13 +100,13 @@ async def test_a_group_that_hangs_after_a_conflict_holds_up_others_only_for_a_le
 
 
 @pytest.mark.needs_postgres
-def test_groups_that_deadlock_use_no_attempt(postgres, place):
+def test_groups_that_deadlock_use_no_attempt(postgres, memory_broker):
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     both_locked, locks = threading.Barrier(2), iter([1, 2])
     own = threading.local()
 
-    with Tally(place.url, inbox=bank.url() + "?options=-c%20deadlock_timeout%3D10") as tally:
+    with Tally(memory_broker.url, inbox=bank.url() + "?options=-c%20deadlock_timeout%3D10") as tally:
 
         @tally.consumer("transfers", group="bank-b", retry=ONCE, concurrency=2, group_commit=2)
         def credit(message, db):
@@ -117,22 +117,22 @@ def test_groups_that_deadlock_use_no_attempt(postgres, place):
                 db.execute("SELECT pg_advisory_xact_lock(%s)", [3 - own.lock])
             db.execute(ADD + "1")
 
-        place.create_topic("transfers", 1)
+        memory_broker.create_topic("transfers", 1)
         for number in range(8):
             tally.publish("transfers", number)
         tally.start()
-        place.wait_until_idle(WAIT_S)
-    assert (bank.balance(), place.dead_letters("transfers", "bank-b")) == (1_008, [])
+        memory_broker.wait_until_idle(WAIT_S)
+    assert (bank.balance(), memory_broker.dead_letters("transfers", "bank-b")) == (1_008, [])
 
 
-def test_each_message_of_a_group_continues_its_own_trace(place, path):
-    place.create_topic("transfers", 1)
-    with recorded() as traces, Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+def test_each_message_of_a_group_continues_its_own_trace(memory_broker, path):
+    memory_broker.create_topic("transfers", 1)
+    with recorded() as traces, Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         tally.consumer("transfers", group="bank-b", concurrency=1, group_commit=4)(lambda message, db: None)
         for number in range(3):
             tally.publish("transfers", number)
         tally.start()
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         sent, processed = (
             [span.context.trace_id for span in traces.named(f"{name} transfers")] for name in ("send", "process")
         )
@@ -149,6 +149,6 @@ def test_each_message_of_a_group_continues_its_own_trace(place, path):
         ({"group_commit": 2}, r"handler of \(message, db\)"),
     ],
 )
-def test_wrong_uses_are_rejected(place, options, error):
-    with Tally(place.url) as tally, pytest.raises(ConfigurationError, match=error):
+def test_wrong_uses_are_rejected(memory_broker, options, error):
+    with Tally(memory_broker.url) as tally, pytest.raises(ConfigurationError, match=error):
         tally.consumer("transfers", group="bank-b", **options)(lambda message: None)

@@ -41,12 +41,12 @@ def conflicts(tally, group="shop"):
 
 
 @pytest.mark.long
-def test_both_consumers_warn_and_then_log_an_error(place, caplog):
-    place.stop_clock()
-    with serving(place.url, bill) as billing, serving(place.url, ship):
+def test_both_consumers_warn_and_then_log_an_error(memory_broker, caplog):
+    memory_broker.stop_clock()
+    with serving(memory_broker.url, bill) as billing, serving(memory_broker.url, ship):
         wait_for("both warnings", lambda: len(reports(caplog, logging.WARNING)) == 2)
         assert not reports(caplog, logging.ERROR)
-        place.advance(LASTING_MS / 1_000)
+        memory_broker.advance(LASTING_MS / 1_000)
         wait_for("both errors", lambda: len(reports(caplog, logging.ERROR)) == 2)
         (conflict,) = conflicts(billing)
     assert [each.rpartition(".")[2] for each in conflict.handlers] == ["bill", "ship"]
@@ -54,21 +54,21 @@ def test_both_consumers_warn_and_then_log_an_error(place, caplog):
     assert all(each in conflict.message for each in (*conflict.handlers, "only one of its consumers", "group="))
 
 
-def test_a_deployment_that_renames_a_handler_goes_through(place, caplog):
+def test_a_deployment_that_renames_a_handler_goes_through(memory_broker, caplog):
     caplog.set_level(logging.INFO, "tallymq")
-    place.stop_clock()
-    with serving(place.url, bill) as old, serving(place.url, ship) as new:
+    memory_broker.stop_clock()
+    with serving(memory_broker.url, bill) as old, serving(memory_broker.url, ship) as new:
         wait_for("the report", lambda: conflicts(new))
-        place.advance(1)
+        memory_broker.advance(1)
         old.close()
-        place.advance((LASTING_MS + LINGER_MS) / 1_000)
+        memory_broker.advance((LASTING_MS + LINGER_MS) / 1_000)
         wait_for("its end", lambda: reports(caplog, logging.INFO))
         new.publish("orders", b"")
-        place.wait_until_idle()
+        memory_broker.wait_until_idle()
         assert (conflicts(new), new.admin.describe_group("shop").lag, reports(caplog, logging.ERROR)) == ((), 0, [])
 
 
-def test_one_handler_in_many_processes_other_groups_and_broadcast_are_not_reported(place, caplog):
+def test_one_handler_in_many_processes_other_groups_and_broadcast_are_not_reported(memory_broker, caplog):
     with ExitStack() as stack:
         for handler, options in [
             *[(bill, {})] * 2,
@@ -76,15 +76,15 @@ def test_one_handler_in_many_processes_other_groups_and_broadcast_are_not_report
             (ship, {"topic": "returns"}),
             *[(each, {"broadcast": True}) for each in (bill, ship)],
         ]:
-            tally = stack.enter_context(serving(place.url, handler, **options))
-        place.wait_until_idle()
-        place.advance(7_200)
+            tally = stack.enter_context(serving(memory_broker.url, handler, **options))
+        memory_broker.wait_until_idle()
+        memory_broker.advance(7_200)
         assert (conflicts(tally), reports(caplog, logging.WARNING)) == ((), [])
 
 
-async def test_a_loop_over_receive_counts_as_a_handler(place, caplog):
-    with serving(place.url, bill):
-        async with AsyncTally(place.url, service="shop") as tally, tally.receive("orders") as _receiver:
+async def test_a_loop_over_receive_counts_as_a_handler(memory_broker, caplog):
+    with serving(memory_broker.url, bill):
+        async with AsyncTally(memory_broker.url, service="shop") as tally, tally.receive("orders") as _receiver:
             await until(lambda: reports(caplog, logging.WARNING))
     assert "test_a_loop_over_receive_counts_as_a_handler" in reports(caplog, logging.WARNING)[0]
 

@@ -59,22 +59,22 @@ async def async_generator(_message):
 
 
 @pytest.mark.parametrize("wrap", WRAPPERS.values(), ids=WRAPPERS)
-async def test_a_wrapped_async_handler_runs_and_its_failure_counts(place, wrap):
+async def test_a_wrapped_async_handler_runs_and_its_failure_counts(memory_broker, wrap):
     async def handle(message):
         await asyncio.sleep(0)
         raise LookupError(message.text())
 
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
         tally.consumer("t", group="g", retry=Retry(1))(wrap(handle))
         await tally.publish("t", "ran")
         await tally.start()
-        await until(lambda: place.dead_letters("t", "g"))
-    assert [each.reason for each in place.dead_letters("t", "g")] == ["LookupError: ran"]
+        await until(lambda: memory_broker.dead_letters("t", "g"))
+    assert [each.reason for each in memory_broker.dead_letters("t", "g")] == ["LookupError: ran"]
 
 
-def test_the_blocking_client_runs_a_decorated_async_handler(place):
+def test_the_blocking_client_runs_a_decorated_async_handler(memory_broker):
     handled = []
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g")
         @decorated
@@ -84,12 +84,12 @@ def test_the_blocking_client_runs_a_decorated_async_handler(place):
 
         tally.publish("t", "ran")
         tally.start()
-        place.wait_until_idle(60)
+        memory_broker.wait_until_idle(60)
     assert handled == ["ran"]
 
 
-async def test_a_decorated_async_handler_commits_with_its_async_inbox(place, path):
-    async with AsyncTally(place.url, inbox=lambda: aiosqlite.connect(path)) as tally:
+async def test_a_decorated_async_handler_commits_with_its_async_inbox(memory_broker, path):
+    async with AsyncTally(memory_broker.url, inbox=lambda: aiosqlite.connect(path)) as tally:
 
         @tally.consumer("t", group="g")
         @decorated
@@ -102,8 +102,8 @@ async def test_a_decorated_async_handler_commits_with_its_async_inbox(place, pat
 
 
 @pytest.mark.parametrize("function", [generator, async_generator, functools.partial(generator)])
-def test_a_generator_function_is_rejected_at_registration(place, function):
-    tally = AsyncTally(place.url, group="producers")
+def test_a_generator_function_is_rejected_at_registration(memory_broker, function):
+    tally = AsyncTally(memory_broker.url, group="producers")
     with pytest.raises(ConfigurationError, match="is a generator function"):
         tally.consumer("t", group="g")(function)
     with pytest.raises(ConfigurationError, match="is a generator function"):
@@ -111,23 +111,23 @@ def test_a_generator_function_is_rejected_at_registration(place, function):
 
 
 @pytest.mark.parametrize("function", [generator, async_generator])
-def test_a_hidden_generator_fails_its_message_and_claims_nothing(place, path, function):
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+def test_a_hidden_generator_fails_its_message_and_claims_nothing(memory_broker, path, function):
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         tally.consumer("t", group="g", retry=Retry(1))(lambda message, db: function(message))
         tally.publish("t", "lost?")
         tally.start()
-        (letter,) = wait_for("the dead letter", lambda: place.dead_letters("t", "g"))
+        (letter,) = wait_for("the dead letter", lambda: memory_broker.dead_letters("t", "g"))
     assert "returned a generator" in letter.reason
     assert sqlite3.connect(path).execute("SELECT count(*) FROM tallymq_inbox").fetchone() == (0,)
 
 
 @pytest.mark.parametrize("wrap", WRAPPERS.values(), ids=WRAPPERS)
-async def test_a_wrapped_async_check_decides(place, wrap):
+async def test_a_wrapped_async_check_decides(memory_broker, wrap):
     async def check(_half):
         return Decision.COMMIT
 
-    async with AsyncTally(place.url, group="producers") as tally:
+    async with AsyncTally(memory_broker.url, group="producers") as tally:
         tally.check("t")(wrap(check))
         await tally.start()
         await tally.prepare("t", "in doubt")
-        await until(lambda: place.advance(60) or place.messages("t"))
+        await until(lambda: memory_broker.advance(60) or memory_broker.messages("t"))

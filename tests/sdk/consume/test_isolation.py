@@ -40,11 +40,11 @@ async def test_a_suspect_overlaps_with_no_call_of_its_consumer_and_no_other_susp
     assert await may_run(after, other_suspect) == [True, True]
 
 
-async def test_a_suspect_is_kept_while_the_consumer_drains_for_it(place, monkeypatch):
+async def test_a_suspect_is_kept_while_the_consumer_drains_for_it(memory_broker, monkeypatch):
     monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 0.01)
-    place.create_topic("t", 1)
+    memory_broker.create_topic("t", 1)
     finish, calls = asyncio.Event(), []
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", concurrency=2, prefetch=9)
         async def handle(message):
@@ -55,7 +55,7 @@ async def test_a_suspect_is_kept_while_the_consumer_drains_for_it(place, monkeyp
         await tally.start()
         (running,) = tally._runtime._started.values()
         await until(lambda: calls)
-        place.advance(60)
+        memory_broker.advance(60)
         await until(lambda: any(work.suspect for work in running._buffer.held.values()))
         await tally.publish("t", "next")
         await tally.publish("t", "buffered")

@@ -49,23 +49,23 @@ async def test_a_reset_is_named_once(cluster: Cluster, topic: str, caplog):
     assert "event loop" not in warning
 
 
-async def test_a_blocked_loop_is_named_once(place: Broker, caplog):
+async def test_a_blocked_loop_is_named_once(memory_broker: Broker, caplog):
     async def block(_):
         threading.Event().wait(0.3)
-        place.advance(60)
+        memory_broker.advance(60)
 
-    (warning,) = await warnings_after(place.url, "t", block, caplog, lease_s=1)
+    (warning,) = await warnings_after(memory_broker.url, "t", block, caplog, lease_s=1)
     assert lost_leases.BLOCKED in warning
 
 
-async def test_an_unreachable_leader_is_named_once(place: Broker, caplog, monkeypatch: pytest.MonkeyPatch):
+async def test_an_unreachable_leader_is_named_once(memory_broker: Broker, caplog, monkeypatch: pytest.MonkeyPatch):
     async def ignore_load(_):
         """A busy machine may block the loop too."""
 
     async def cut_off(_):
-        with place.unreachable():
+        with memory_broker.unreachable():
             await until(lambda: failures and failures[-1] > failures[0] + 0.25)
-            place.advance(60)
+            memory_broker.advance(60)
 
     def note_failure(*arguments):
         failures.append(asyncio.get_running_loop().time())
@@ -74,13 +74,13 @@ async def test_an_unreachable_leader_is_named_once(place: Broker, caplog, monkey
     failures, retry = [], Leaders.retry
     monkeypatch.setattr(Leaders, "retry", note_failure)
     monkeypatch.setattr(lost_leases.LostLeases, "watch_loop", ignore_load)
-    warnings = await warnings_after(place.url, "t", cut_off, caplog, lease_s=1)
+    warnings = await warnings_after(memory_broker.url, "t", cut_off, caplog, lease_s=1)
     assert sum(lost_leases.UNREACHABLE in warning for warning in warnings) == 1
 
 
-async def test_a_client_that_was_not_late_is_not_blamed(place: Broker, caplog):
+async def test_a_client_that_was_not_late_is_not_blamed(memory_broker: Broker, caplog):
     async def jump(_):
-        place.advance(3_600)
+        memory_broker.advance(3_600)
 
-    (warning,) = await warnings_after(place.url, "t", jump, caplog)
+    (warning,) = await warnings_after(memory_broker.url, "t", jump, caplog)
     assert lost_leases.ENDED in warning

@@ -95,9 +95,9 @@ def test_a_message_in_an_added_queue_overtakes(cluster, order):
         assert verdicts(client, topic) == {first: "yes", second: "no"}
 
 
-def test_the_command_line_and_its_advice(cluster, topic, bare):
+def test_the_command_line_and_its_advice(cluster, topic, bare_cli):
     def run(*words, output="json"):
-        return bare("--server", cluster.addresses, "-o", output, *words)
+        return bare_cli("--server", cluster.addresses, "-o", output, *words)
 
     with Tally(cluster.url) as client:
         old, _ = bury(client, topic, "a", "b")
@@ -121,11 +121,11 @@ def test_the_command_line_and_its_advice(cluster, topic, bare):
     assert (done.data["redriven"], done.data["overtaken"], "may overwrite newer data" in done.err) == (1, 1, True)
 
 
-def test_a_letter_that_is_overtaken_after_the_plan_is_left_out_and_a_lost_reply_changes_no_count(place):
+def test_a_letter_that_is_overtaken_after_the_plan_is_left_out_and_a_lost_reply_changes_no_count(memory_broker):
     def answer():
-        return place._core.admin.answer("RedriveUnlessOvertaken", walk.request.SerializeToString())
+        return memory_broker._core.admin.answer("RedriveUnlessOvertaken", walk.request.SerializeToString())
 
-    with Tally(place.url) as client:
+    with Tally(memory_broker.url) as client:
         topic = new_topic(client, queues=1)
         old, _ = bury(client, topic, "a", "b")
         walk = Walk(pb.RedriveUnlessOvertakenRequest(group=topic, topic=topic))

@@ -39,9 +39,9 @@ def test_an_explicit_prefetch_does_not_change():
 @pytest.mark.parametrize(
     "option", [{"prefetch": 0}, {"prefetch": 2.5}, {"handler_timeout_s": 0}, {"handler_timeout_s": "5"}]
 )
-def test_a_bad_option_is_named(place, option):
+def test_a_bad_option_is_named(memory_broker, option):
     with pytest.raises(ConfigurationError, match=next(iter(option))):
-        Tally(place.url).consumer("t", group="g", **option)
+        Tally(memory_broker.url).consumer("t", group="g", **option)
 
 
 async def test_slow_jobs_are_shared_by_consumers_that_start_one_after_another(cluster, topic, monkeypatch):
@@ -90,11 +90,11 @@ async def test_what_is_buffered_behind_a_stuck_handler_goes_to_another_consumer(
     assert sorted(handled, key=lambda each: each[0] % 2) == [(number, 1) for number in (2, 4, 6, 1, 3, 5)]
 
 
-async def test_a_lone_consumer_gets_its_released_messages_back_in_order(place, monkeypatch):
+async def test_a_lone_consumer_gets_its_released_messages_back_in_order(memory_broker, monkeypatch):
     monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 0.05)
-    place.create_topic("t", 1)
+    memory_broker.create_topic("t", 1)
     finish, handled = asyncio.Event(), []
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", concurrency=1, prefetch=10, retry=Retry(1))
         async def handle(message):
@@ -111,11 +111,11 @@ async def test_a_lone_consumer_gets_its_released_messages_back_in_order(place, m
     assert handled == [(number, 1) for number in range(5)]
 
 
-async def test_messages_that_are_released_twice_keep_their_order(place, monkeypatch):
+async def test_messages_that_are_released_twice_keep_their_order(memory_broker, monkeypatch):
     monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 0.05)
-    place.create_topic("t", 1)
+    memory_broker.create_topic("t", 1)
     handled = []
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", concurrency=1, prefetch=20)
         async def handle(message):
@@ -133,11 +133,11 @@ async def test_messages_that_are_released_twice_keep_their_order(place, monkeypa
     assert handled == list(range(20))
 
 
-async def test_a_slow_batch_that_failed_is_tried_singly_and_not_released(place, monkeypatch):
+async def test_a_slow_batch_that_failed_is_tried_singly_and_not_released(memory_broker, monkeypatch):
     monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 0.01)
-    place.create_topic("t", 1)
+    memory_broker.create_topic("t", 1)
     calls = []
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", concurrency=1, batch=5, retry=Retry(1))
         async def handle(messages):
@@ -149,18 +149,18 @@ async def test_a_slow_batch_that_failed_is_tried_singly_and_not_released(place, 
         for number in range(5):
             await tally.publish("t", number)
         await tally.start()
-        await until(lambda: place.dead_letters("t", "g"))
+        await until(lambda: memory_broker.dead_letters("t", "g"))
     assert calls == [5, 1, 1, 1, 1, 1]
 
 
-def test_a_timed_out_call_that_holds_its_inbox_row_blocks_no_worker(place, path):
+def test_a_timed_out_call_that_holds_its_inbox_row_blocks_no_worker(memory_broker, path):
     finish = threading.Event()
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         options = {"concurrency": 1, "handler_timeout_s": 0.05, "retry": Retry(3, "1ms")}
         tally.consumer("t", group="g", **options)(lambda message, db: finish.wait(60))
         tally.publish("t", 1)
         tally.start()
-        (letter,) = wait_for("the dead letter", lambda: place.dead_letters("t", "g"), 30)
+        (letter,) = wait_for("the dead letter", lambda: memory_broker.dead_letters("t", "g"), 30)
         finish.set()
     assert (letter.attempts, "still holds its transaction" in letter.reason) == (3, True)
 
@@ -184,8 +184,8 @@ def test_a_client_that_closes_at_once_strands_nothing(cluster, topic):
     assert set(attempts.values()) == {1}
 
 
-async def test_an_async_handler_that_times_out_is_cancelled_and_its_attempt_fails(place):
-    async with AsyncTally(place.url) as tally:
+async def test_an_async_handler_that_times_out_is_cancelled_and_its_attempt_fails(memory_broker):
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", handler_timeout_s=0.05, retry=Retry(1))
         async def hang(message):
@@ -193,13 +193,13 @@ async def test_an_async_handler_that_times_out_is_cancelled_and_its_attempt_fail
 
         await tally.publish("t", 1)
         await tally.start()
-        await until(lambda: place.dead_letters("t", "g"))
-    assert "handler_timeout_s (0.05 s)" in place.dead_letters("t", "g")[0].reason
+        await until(lambda: memory_broker.dead_letters("t", "g"))
+    assert "handler_timeout_s (0.05 s)" in memory_broker.dead_letters("t", "g")[0].reason
 
 
-def test_a_blocking_handler_that_times_out_frees_its_worker_and_cannot_commit(place, path):
+def test_a_blocking_handler_that_times_out_frees_its_worker_and_cannot_commit(memory_broker, path):
     finish, threads = threading.Event(), []
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer("t", group="g", concurrency=1, handler_timeout_s=1, retry=Retry(1))
         def credit(message, db):
@@ -210,17 +210,17 @@ def test_a_blocking_handler_that_times_out_frees_its_worker_and_cannot_commit(pl
 
         tally.publish("t", 100)
         tally.start()
-        wait_for("the dead letter", lambda: place.dead_letters("t", "g"))
+        wait_for("the dead letter", lambda: memory_broker.dead_letters("t", "g"))
         finish.set()
         threads[0].join(60)
         tally.publish("t", 1)
-        place.wait_until_idle(60)
+        memory_broker.wait_until_idle(60)
     assert balance(path) == 1001
     assert threads[0] is not threads[1]
 
 
-async def test_a_slow_handler_is_warned_about(place, caplog):
-    async with AsyncTally(place.url) as tally:
+async def test_a_slow_handler_is_warned_about(memory_broker, caplog):
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", lease_s=1)
         async def handle(message):
@@ -231,15 +231,15 @@ async def test_a_slow_handler_is_warned_about(place, caplog):
         await until(lambda: "handler_timeout_s" in caplog.text)
 
 
-async def test_a_lease_that_was_lost_unnoticed_is_warned_about(place, caplog):
+async def test_a_lease_that_was_lost_unnoticed_is_warned_about(memory_broker, caplog):
     calls = []
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g", concurrency=1)
         async def handle(message):
             calls.append(message.attempt)
             if len(calls) == 1:
-                place.advance(60)
+                memory_broker.advance(60)
 
         await tally.publish("t", 1)
         await tally.start()

@@ -22,8 +22,8 @@ AT_ONCE = Retry(5, "1ms")
 
 
 @pytest.fixture
-def tally(place):
-    with Tally(place.url) as made:
+def tally(memory_broker):
+    with Tally(memory_broker.url) as made:
         made.admin.create_topic("t", queues=1)
         yield made
 
@@ -63,25 +63,25 @@ def test_each_outcome_takes_effect_before_the_loop_ends(where, request):
 
 
 @pytest.mark.parametrize("delay", [3_600, timedelta(hours=1), "1h"], ids=str)
-def test_a_nack_has_its_delay_and_reason(tally, place, delay):
+def test_a_nack_has_its_delay_and_reason(tally, memory_broker, delay):
     fill(tally, 1)
     with tally.receive("t", group="g", retry=Retry(2, "1ms")) as messages:
         next(messages).nack(delay=delay)
-        place.wait_until_idle()
-        place.advance(3_500)
+        memory_broker.wait_until_idle()
+        memory_broker.advance(3_500)
         assert tally.admin.describe_group("g").queues[0].waiting == 1
-        place.advance(101)
+        memory_broker.advance(101)
         last = next(messages)
         with pytest.raises(ConfigurationError, match="24 hours"):
             last.nack(delay="2d")
         last.nack(reason="busy")
-    assert [(each.attempts, each.reason) for each in place.dead_letters("t", "g")] == [(2, "busy")]
+    assert [(each.attempts, each.reason) for each in memory_broker.dead_letters("t", "g")] == [(2, "busy")]
 
 
 @pytest.mark.parametrize("how", ["break", "exception", "close", "stop", "client"])
-def test_leaving_the_loop_releases_prefetched_messages_without_using_attempts(tally, place, how):
+def test_leaving_the_loop_releases_prefetched_messages_without_using_attempts(tally, memory_broker, how):
     fill(tally, 10)
-    with Tally(place.url) as other:
+    with Tally(memory_broker.url) as other:
         kept = [other.receive("t", group="g", prefetch=10)]
         with pytest.raises(KeyError) if how == "exception" else threading.Lock():
             for message in kept.pop() if how in ("break", "exception") else kept[0]:
@@ -96,9 +96,9 @@ def test_leaving_the_loop_releases_prefetched_messages_without_using_attempts(ta
 
 
 @pytest.mark.parametrize("how", ["dropped", "closed", "client closed", "overdue"])
-def test_a_message_that_is_not_settled_fails_its_attempt(tally, place, how, caplog):
+def test_a_message_that_is_not_settled_fails_its_attempt(tally, memory_broker, how, caplog):
     fill(tally, 1)
-    with Tally(place.url) as other:
+    with Tally(memory_broker.url) as other:
         messages = other.receive("t", group="g", limit=1, retry=Retry(1), hold_s=0.01 if how == "overdue" else 600)
         message = next(messages)
         if how == "dropped":
@@ -107,19 +107,19 @@ def test_a_message_that_is_not_settled_fails_its_attempt(tally, place, how, capl
             (messages if how == "closed" else other).close()
             with pytest.raises(ClosedError, match="gone back"):
                 message.ack()
-        (letter,) = wait_for("the dead letter", lambda: place.dead_letters("t", "g"))
+        (letter,) = wait_for("the dead letter", lambda: memory_broker.dead_letters("t", "g"))
     assert ("hold_s" if how == "overdue" else "without ack()") in letter.reason
     assert letter.reason in caplog.text
 
 
-def test_messages_can_be_collected_and_settled_after_the_loop(tally, place):
+def test_messages_can_be_collected_and_settled_after_the_loop(tally, memory_broker):
     fill(tally, 100)
     batch = list(tally.receive("t", group="g", limit=100))
     with pytest.raises(ConfigurationError, match="copy"):
         copy.deepcopy(batch[0]).ack()
     for message in batch:
         message.ack()
-    place.wait_until_idle()
+    memory_broker.wait_until_idle()
     assert tally.admin.describe_group("g").lag == 0
 
 
@@ -144,13 +144,13 @@ def test_a_key_waits_for_its_held_message_and_for_its_retry(tally, ordered):
     assert drain(tally, 3, "keyed", ordered=ordered) == [(0, 2), (1, 1), (2, 1)]
 
 
-def test_a_suspect_uses_its_attempt_only_if_the_program_got_it(tally, place):
+def test_a_suspect_uses_its_attempt_only_if_the_program_got_it(tally, memory_broker):
     fill(tally, 2)
     held = []
     for _ in range(2):
         held += tally.receive("t", group="g", limit=1, retry=Retry(1))
-        place.advance(31)
-    assert [each.message.json() for each in place.dead_letters("t", "g")] == [0]
+        memory_broker.advance(31)
+    assert [each.message.json() for each in memory_broker.dead_letters("t", "g")] == [0]
     assert drain(tally, 1) == [(1, 1)]
 
 
@@ -162,10 +162,10 @@ def test_threads_share_a_receiver_and_its_limit(tally):
     assert sorted(number for part in parts for number in part) == [*range(40)]
 
 
-def test_an_outage_is_not_mistaken_for_an_empty_topic(place):
-    with Tally(place.url, timeout_s=0.2) as tally:
+def test_an_outage_is_not_mistaken_for_an_empty_topic(memory_broker):
+    with Tally(memory_broker.url, timeout_s=0.2) as tally:
         messages = tally.receive("t", group="g", idle_timeout_s=0.01)
-        with place.unreachable(), pytest.raises(Unavailable):
+        with memory_broker.unreachable(), pytest.raises(Unavailable):
             next(messages)
 
 
@@ -195,8 +195,8 @@ def test_mistakes_are_reported_at_the_call():
             tally.receive("t", group="g")
 
 
-async def test_an_async_loop_survives_cancellation_and_releases_on_break(place):
-    async with AsyncTally(place.url) as tally:
+async def test_an_async_loop_survives_cancellation_and_releases_on_break(memory_broker):
+    async with AsyncTally(memory_broker.url) as tally:
         await tally.admin.create_topic("t", queues=1)
         async with tally.receive("t", group="g") as messages:
             with pytest.raises(TimeoutError):

@@ -101,13 +101,13 @@ def test_a_decorated_handler_gets_a_model_only_on_request(handler):
     assert models == [None, None, Transfer]
 
 
-def test_a_decorator_that_decodes_the_message_itself_still_gets_it(place, caplog):
+def test_a_decorator_that_decodes_the_message_itself_still_gets_it(memory_broker, caplog):
     sent, got = Transfer(Decimal(5)), []
 
     def handle(transfer: Transfer):
         got.append(transfer)
 
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.consumer("t", group="a", decode=False)(decoding(handle))
         tally.consumer("t", group="b", decode=True)(passing_on(handle))
         assert not caplog.text
@@ -115,23 +115,23 @@ def test_a_decorator_that_decodes_the_message_itself_still_gets_it(place, caplog
         assert "Pass decode=True" in caplog.text
         tally.start()
         tally.publish("t", sent)
-        place.wait_until_idle()
+        memory_broker.wait_until_idle()
     assert got == [sent] * 3
 
 
-def test_an_undefined_model_is_warned_of_but_an_undefined_message_is_not(place, caplog):
-    Tally(place.url).consumer("t", group="a")(annotated("missing.Message"))
+def test_an_undefined_model_is_warned_of_but_an_undefined_message_is_not(memory_broker, caplog):
+    Tally(memory_broker.url).consumer("t", group="a")(annotated("missing.Message"))
     assert not caplog.text
-    Tally(place.url).consumer("t", group="a")(annotated("Missing"))
+    Tally(memory_broker.url).consumer("t", group="a")(annotated("Missing"))
     assert "Missing cannot be evaluated" in caplog.text
 
 
-def test_a_model_that_cannot_work_is_rejected_at_registration(place):
+def test_a_model_that_cannot_work_is_rejected_at_registration(memory_broker):
     @dataclass
     class Broken:
         field: Missing
 
-    tally = Tally(place.url)
+    tally = Tally(memory_broker.url)
     with pytest.raises(ConfigurationError, match="Missing"):
         tally.consumer("t", group="g")(annotated(Broken))
     with pytest.raises(ConfigurationError, match="must annotate"):
@@ -140,13 +140,13 @@ def test_a_model_that_cannot_work_is_rejected_at_registration(place):
         tally.consumer("t", group="g", batch=5)(take)
 
 
-def test_a_handler_takes_a_local_model_with_the_message_and_the_database(place, path):
+def test_a_handler_takes_a_local_model_with_the_message_and_the_database(memory_broker, path):
     @dataclass
     class Credit:
         amount: int
 
     keys = []
-    with Tally(place.url, inbox=lambda: sqlite3.connect(path, timeout=30)) as tally:
+    with Tally(memory_broker.url, inbox=lambda: sqlite3.connect(path, timeout=30)) as tally:
 
         @tally.consumer("t", group="a")
         def message_first(credit: Credit, message: Message, db: Missing):
@@ -159,13 +159,13 @@ def test_a_handler_takes_a_local_model_with_the_message_and_the_database(place, 
 
         tally.start()
         tally.publish("t", Credit(5), key="k")
-        place.wait_until_idle()
+        memory_broker.wait_until_idle()
     assert (keys, balance(path)) == (["k", "k"], 1_010)
 
 
-def test_a_body_that_does_not_fit_is_a_dead_letter_at_once_and_spares_its_batch(place, caplog):
+def test_a_body_that_does_not_fit_is_a_dead_letter_at_once_and_spares_its_batch(memory_broker, caplog):
     seen = {}
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.admin.create_topic("t", queues=1)
         for body in (Transfer(Decimal(1)), {"amount": "secret"}, b"\xff", Transfer(Decimal(2))):
             tally.publish("t", body)
@@ -175,18 +175,18 @@ def test_a_body_that_does_not_fit_is_a_dead_letter_at_once_and_spares_its_batch(
             seen.update((message.offset, each.amount) for each, message in zip(transfers, messages, strict=True))
 
         tally.start()
-        place.wait_until_idle()
+        memory_broker.wait_until_idle()
     assert seen == {0: Decimal(1), 3: Decimal(2)}
-    letters = place.dead_letters("t", "g")
+    letters = memory_broker.dead_letters("t", "g")
     assert [each.attempts for each in letters] == [1, 1]
     assert "not a valid Transfer: Invalid decimal string at $.amount" in letters[0].reason
     assert "dead letter" in caplog.text
     assert "secret" not in caplog.text + letters[0].reason
 
 
-async def test_an_async_handler_takes_a_union_of_pydantic_models(place):
+async def test_an_async_handler_takes_a_union_of_pydantic_models(memory_broker):
     seen = []
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
 
         @tally.consumer("t", group="g")
         async def handle(event: Annotated[Opened | Closed, pydantic.Field(discriminator="kind")]):
@@ -194,7 +194,7 @@ async def test_an_async_handler_takes_a_union_of_pydantic_models(place):
 
         await tally.start()
         await tally.publish("t", {"kind": "closed"})
-        await place.until_idle()
+        await memory_broker.until_idle()
     assert seen == [Closed(kind="closed")]
 
 

@@ -25,29 +25,29 @@ from tests.support.waiting import WAIT_S
 pytestmark = pytest.mark.sample(1, rest="long")
 
 
-async def test_a_check_is_answered_from_the_database(kit: Kit, place: Broker) -> None:
-    async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
+async def test_a_check_is_answered_from_the_database(kit: Kit, memory_broker: Broker) -> None:
+    async with Running(kit.client(memory_broker.url, group="bank-a", checker=kit.where), kit) as tally:
         with pytest.raises(KeyError):
             await kit.transfer(tally, KeyError("rolled back by the program"))
-        assert place.transactions() == []
+        assert memory_broker.transactions() == []
         for step in ("prepared", "database_commit"):
-            place.crash_after(step)
+            memory_broker.crash_after(step)
             with pytest.raises(SimulatedCrash):
                 await kit.transfer(tally)
-        place.advance(6.1)
-        await place.until_idle(WAIT_S)
-        found = {(each.state, each.decided_by) for each in place.transactions()}
+        memory_broker.advance(6.1)
+        await memory_broker.until_idle(WAIT_S)
+        found = {(each.state, each.decided_by) for each in memory_broker.transactions()}
         assert found == {("committed", "check"), ("rolled back", "check")}
         assert kit.bank.balance() == 900
         await kit.transfer(tally)
-        await place.until_idle(WAIT_S)
-        assert [message.json() for message in place.messages("transfers")] == [100, 100]
+        await memory_broker.until_idle(WAIT_S)
+        assert [message.json() for message in memory_broker.messages("transfers")] == [100, 100]
     assert kit.bank.balance() == 800
     # The fence of the transaction that did not commit stays.
     assert kit.bank.ask("SELECT count(*) FROM tallymq_txn WHERE state = 2") == [(1,)]
 
 
-async def test_an_effect_happens_once_and_rolls_back_on_a_handler_error(kit: Kit, place: Broker) -> None:
+async def test_an_effect_happens_once_and_rolls_back_on_a_handler_error(kit: Kit, memory_broker: Broker) -> None:
     attempts: list[int] = []
 
     def seen(messages: list[Message]) -> None:
@@ -55,22 +55,22 @@ async def test_an_effect_happens_once_and_rolls_back_on_a_handler_error(kit: Kit
         if attempts == [1]:
             raise ConnectionError("the effect goes with the error")
 
-    place.stop_clock()
-    tally = kit.client(place.url, inbox=kit.where)
+    memory_broker.stop_clock()
+    tally = kit.client(memory_broker.url, inbox=kit.where)
     tally.consumer("transfers", group="bank-b", retry=Retry(5, "1s"), concurrency=1)(kit.handler(seen, batch=False))
     async with Running(tally, kit):
         await publish(kit, tally, 100)
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
         assert (attempts, kit.bank.balance()) == ([1], 1_000)
-        place.deliver_twice()
-        place.advance(2)
-        await place.until_idle(WAIT_S)
+        memory_broker.deliver_twice()
+        memory_broker.advance(2)
+        await memory_broker.until_idle(WAIT_S)
     assert (attempts, kit.bank.balance()) == ([1, 2], 1_100)
     assert kit.bank.ask("SELECT consumer_group, count(*) FROM tallymq_inbox GROUP BY consumer_group") == [("bank-b", 1)]
 
 
 @pytest.mark.sample(8)
-async def test_batches_are_handled_once_and_a_poison_message_fails_no_other(kit: Kit, place: Broker) -> None:
+async def test_batches_are_handled_once_and_a_poison_message_fails_no_other(kit: Kit, memory_broker: Broker) -> None:
     sizes: list[int] = []
 
     def seen(messages: list[Message]) -> None:
@@ -78,21 +78,21 @@ async def test_batches_are_handled_once_and_a_poison_message_fails_no_other(kit:
             raise ValueError("thirteen")
         sizes.append(len(messages))
 
-    tally = kit.client(place.url, inbox=kit.where)
+    tally = kit.client(memory_broker.url, inbox=kit.where)
     consume = tally.consumer("transfers", group="bank-b", retry=Retry(2, "10ms"), concurrency=1, batch=50)
     consume(kit.handler(seen, batch=True))
-    sender = kit.client(place.url)
+    sender = kit.client(memory_broker.url)
     async with Running(sender, kit):
         for amount in (1, 2, 13, 4):
             await publish(kit, sender, amount)
-    place.deliver_twice()
+    memory_broker.deliver_twice()
     async with Running(tally, kit):
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
         # Trigger the poison message's second attempt and the redeliveries.
-        place.advance(1)
-        await place.until_idle(WAIT_S)
+        memory_broker.advance(1)
+        await memory_broker.until_idle(WAIT_S)
     assert kit.bank.balance() == 1_007
-    (letter,) = place.dead_letters("transfers", "bank-b")
+    (letter,) = memory_broker.dead_letters("transfers", "bank-b")
     assert (letter.message.json(), letter.attempts, letter.reason) == (13, 2, "ValueError: thirteen")
     assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(3,)]
     assert sum(sizes) == 3
@@ -110,9 +110,9 @@ async def letters_of(kit: Kit, place: Broker, handler: object) -> list[DeadLette
     return place.dead_letters("transfers", "bank-b")
 
 
-async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: Kit, place: Broker) -> None:
+async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: Kit, memory_broker: Broker) -> None:
     """PostgreSQL aborts the whole transaction on an error. The other databases undo only the statement."""
-    letters = await letters_of(kit, place, kit.careless(lambda db: kit.run(db, adapters.DUPLICATE)))
+    letters = await letters_of(kit, memory_broker, kit.careless(lambda db: kit.run(db, adapters.DUPLICATE)))
     found = (
         [letter.attempts for letter in letters],
         kit.bank.balance(),
@@ -125,10 +125,10 @@ async def test_a_handler_that_catches_the_databases_error_loses_no_effect(kit: K
         assert found == ([], 1_100, [(1,)])
 
 
-async def test_a_handler_that_rolls_back_by_itself_is_not_acknowledged(kit: Kit, place: Broker) -> None:
+async def test_a_handler_that_rolls_back_by_itself_is_not_acknowledged(kit: Kit, memory_broker: Broker) -> None:
     # With most adapters, the next statement begins a new transaction.
     handler = kit.careless(adapters.roll_back, lambda db: kit.run(db, "SELECT balance FROM account"))
-    letters = await letters_of(kit, place, handler)
+    letters = await letters_of(kit, memory_broker, handler)
     assert [letter.attempts for letter in letters] == [2]
     assert "its transaction was rolled back" in letters[0].reason
     assert (kit.bank.balance(), kit.bank.ask("SELECT count(*) FROM tallymq_inbox")) == (1_000, [(0,)])
@@ -287,7 +287,9 @@ async def test_a_pool_gets_its_connections_back_as_they_were(mariadb: MariaDb, t
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("autocommit", [False, True])
-def test_a_nested_psycopg_transaction_is_a_savepoint(postgres: Postgres, place: Broker, autocommit: bool) -> None:
+def test_a_nested_psycopg_transaction_is_a_savepoint(
+    postgres: Postgres, memory_broker: Broker, autocommit: bool
+) -> None:
     import psycopg
 
     from tallymq import Tally
@@ -295,7 +297,7 @@ def test_a_nested_psycopg_transaction_is_a_savepoint(postgres: Postgres, place: 
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     with (  # noqa: SIM117
-        Tally(place.url, group="bank-a", checker=bank.url()) as tally,
+        Tally(memory_broker.url, group="bank-a", checker=bank.url()) as tally,
         psycopg.connect(bank.url(), autocommit=autocommit) as connection,
     ):
         with pytest.raises(KeyError), tally.transaction(connection):  # noqa: PT012

@@ -22,30 +22,30 @@ async def transfer(tally: AsyncTally, path: Path) -> None:
     ("step", "left", "state"), [("prepared", 1_000, "rolled back"), ("database_commit", 900, "committed")]
 )
 async def test_a_check_is_answered_on_a_connection_of_its_own(
-    place: Broker, path: Path, step: str, left: int, state: str
+    memory_broker: Broker, path: Path, step: str, left: int, state: str
 ) -> None:
-    async with AsyncTally(place.url, group="bank-a", checker=lambda: aiosqlite.connect(path)) as tally:
-        place.crash_after(step)
+    async with AsyncTally(memory_broker.url, group="bank-a", checker=lambda: aiosqlite.connect(path)) as tally:
+        memory_broker.crash_after(step)
         with pytest.raises(SimulatedCrash):
             await transfer(tally, path)
-        place.advance(6.1)
-        await place.until_idle(WAIT_S)
+        memory_broker.advance(6.1)
+        await memory_broker.until_idle(WAIT_S)
     assert balance(path) == left
-    assert [(each.state, each.decided_by) for each in place.transactions()] == [(state, "check")]
+    assert [(each.state, each.decided_by) for each in memory_broker.transactions()] == [(state, "check")]
 
 
-async def test_markers_are_gone_once_the_commit_is_confirmed(place: Broker, path: Path) -> None:
-    async with AsyncTally(place.url, group="bank-a", checker=lambda: aiosqlite.connect(path)) as tally:
+async def test_markers_are_gone_once_the_commit_is_confirmed(memory_broker: Broker, path: Path) -> None:
+    async with AsyncTally(memory_broker.url, group="bank-a", checker=lambda: aiosqlite.connect(path)) as tally:
         await transfer(tally, path)
         assert ask(path, "SELECT state FROM tallymq_txn") == [(1,)]
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
     assert ask(path, "SELECT count(*) FROM tallymq_txn") == [(0,)]
 
 
-async def test_an_effect_happens_once_however_often_it_is_delivered(place: Broker, path: Path) -> None:
-    place.stop_clock()
+async def test_an_effect_happens_once_however_often_it_is_delivered(memory_broker: Broker, path: Path) -> None:
+    memory_broker.stop_clock()
     attempts: list[int] = []
-    async with AsyncTally(place.url, inbox=lambda: aiosqlite.connect(path)) as tally:
+    async with AsyncTally(memory_broker.url, inbox=lambda: aiosqlite.connect(path)) as tally:
 
         @tally.consumer("transfers", group="bank-b", retry=Retry(5, "1s"))
         async def credit(message: Message, db: aiosqlite.Connection) -> None:
@@ -56,10 +56,10 @@ async def test_an_effect_happens_once_however_often_it_is_delivered(place: Broke
 
         await tally.start()
         receipt = await tally.publish("transfers", 100)
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
         assert (attempts, balance(path)) == ([1], 1_000)
-        place.deliver_twice()
-        place.advance(2)
-        await place.until_idle(WAIT_S)
+        memory_broker.deliver_twice()
+        memory_broker.advance(2)
+        await memory_broker.until_idle(WAIT_S)
     assert (attempts, balance(path)) == ([1, 2], 1_100)
     assert ask(path, "SELECT consumer_group, message_id FROM tallymq_inbox") == [("bank-b", receipt.id)]

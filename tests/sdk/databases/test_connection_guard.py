@@ -30,9 +30,9 @@ def bank(request, tmp_path):
 
 
 @pytest.fixture
-def tally(place, bank):
-    place.create_topic("out", 1)
-    with Tally(place.url, service="bank", database=bank.connect, guard="connection") as made:
+def tally(memory_broker, bank):
+    memory_broker.create_topic("out", 1)
+    with Tally(memory_broker.url, service="bank", database=bank.connect, guard="connection") as made:
         yield made
 
 
@@ -48,21 +48,21 @@ def transfer(tally, db, step):
         step(tx)
 
 
-def test_savepoints_withdraw_their_messages_and_leave_no_rows(tally, place, bank, db):
+def test_savepoints_withdraw_their_messages_and_leave_no_rows(tally, memory_broker, bank, db):
     with tally.transaction(db) as tx:
         for number in range(1, 41):
             with contextlib.suppress(ZeroDivisionError), tx.savepoint():
                 tx.publish("out", number)
                 divmod(1, number % 2)
-    place.wait_until_idle(DEADLINE_S)
-    assert [each.json() for each in place.messages("out")] == list(range(1, 41, 2))
+    memory_broker.wait_until_idle(DEADLINE_S)
+    assert [each.json() for each in memory_broker.messages("out")] == list(range(1, 41, 2))
     assert {each for (each,) in bank.ask("SELECT txn_id FROM tallymq_txn")} <= set(tx.message_ids)
 
 
-def test_a_commit_fails_the_block_and_postgresql_refuses_it(tally, place, bank, db):
+def test_a_commit_fails_the_block_and_postgresql_refuses_it(tally, memory_broker, bank, db):
     with pytest.raises((ConfigurationError, psycopg2.DataError), match="or use guard=True") as raised:
         transfer(tally, db, lambda _tx: (db.cursor().execute(SUBTRACT), db.commit()))
-    assert place.messages("out") == []
+    assert memory_broker.messages("out") == []
     assert bank.balance() == 1_000 if bank.dialect == "postgresql" else not raised.value.definite
 
 
@@ -73,7 +73,7 @@ def test_an_exception_after_a_real_commit_is_logged_and_any_other_is_not(tally, 
         assert caplog.text.count("may not be undone") == errors
 
 
-def test_a_handler_that_commits_without_its_inbox_row_is_not_retried(tally, place, bank):
+def test_a_handler_that_commits_without_its_inbox_row_is_not_retried(tally, memory_broker, bank):
     @tally.consumer("transfers", retry=Retry(5, "1ms"), group_commit=2, concurrency=1, start_at="earliest")
     def debit(_message, db):
         db.rollback()
@@ -83,13 +83,15 @@ def test_a_handler_that_commits_without_its_inbox_row_is_not_retried(tally, plac
     for number in range(2):
         tally.publish("transfers", number)
     tally.start()
-    place.wait_until_idle(DEADLINE_S)
-    assert ["committed or rolled back" in each.reason for each in place.dead_letters("transfers", "bank")] == [True] * 2
+    memory_broker.wait_until_idle(DEADLINE_S)
+    assert ["committed or rolled back" in each.reason for each in memory_broker.dead_letters("transfers", "bank")] == [
+        True
+    ] * 2
     assert bank.balance() == 800
 
 
 @pytest.mark.parametrize("commits", [False, True])
-def test_a_handler_that_raises_is_retried_only_if_its_transaction_is_intact(tally, place, bank, commits):
+def test_a_handler_that_raises_is_retried_only_if_its_transaction_is_intact(tally, memory_broker, bank, commits):
     @tally.consumer("transfers", retry=Retry(2, "1ms"))
     def debit(message, db):
         if commits:
@@ -102,10 +104,10 @@ def test_a_handler_that_raises_is_retried_only_if_its_transaction_is_intact(tall
 
     tally.start()
     tally.publish("transfers", 1)
-    place.wait_until_idle(DEADLINE_S)
-    place.advance(1)
-    place.wait_until_idle(DEADLINE_S)
-    assert (bank.balance(), len(place.dead_letters("transfers", "bank"))) == (900, commits)
+    memory_broker.wait_until_idle(DEADLINE_S)
+    memory_broker.advance(1)
+    memory_broker.wait_until_idle(DEADLINE_S)
+    assert (bank.balance(), len(memory_broker.dead_letters("transfers", "bank"))) == (900, commits)
 
 
 def test_a_session_may_leave_its_savepoint_to_the_commit(tally, bank):
@@ -117,9 +119,9 @@ def test_a_session_may_leave_its_savepoint_to_the_commit(tally, bank):
 
 
 @pytest.mark.parametrize("bank", [POSTGRESQL], indirect=True)
-def test_an_earlier_cursor_of_psycopg_is_refused_and_works_again_afterwards(tally, place, bank):
+def test_an_earlier_cursor_of_psycopg_is_refused_and_works_again_afterwards(tally, memory_broker, bank):
     with psycopg.connect(bank.url()) as db, db.cursor() as cursor:
         with pytest.raises(ConfigurationError, match="a cursor must come from"):
             transfer(tally, db, lambda _tx: cursor.execute(SUBTRACT))
         cursor.execute(SUBTRACT)
-    assert (bank.balance(), place.messages("out")) == (900, [])
+    assert (bank.balance(), memory_broker.messages("out")) == (900, [])

@@ -481,11 +481,13 @@ def test_a_handler_that_runs_again_publishes_under_the_same_outbox_id(django_ban
     assert first.outbox_id == second.outbox_id != ""
 
 
-def test_service_and_topics_in_the_settings(place: Broker) -> None:
+def test_service_and_topics_in_the_settings(memory_broker: Broker) -> None:
     from tallymq.django import atomic, consumer, publish, tally
 
-    world = DjangoBank("default", place)
-    with override_settings(TALLYMQ={"URL": place.url, "SERVICE": "bank", "TOPICS": {"debits": {"order": "key"}}}):
+    world = DjangoBank("default", memory_broker)
+    with override_settings(
+        TALLYMQ={"URL": memory_broker.url, "SERVICE": "bank", "TOPICS": {"debits": {"order": "key"}}}
+    ):
         try:
             world.prepare()
             assert tally().migrate() == []

@@ -146,14 +146,14 @@ def test_rows_in_a_tenants_schema_are_found(books):
     assert ["acme.tallymq_outbox" in each.problem for each in found] == [True]
 
 
-def test_the_exit_code_tells_errors_from_warnings(path, bare):
+def test_the_exit_code_tells_errors_from_warnings(path, bare_cli):
     books = adapters.sqlite_bank(path)
     run(books, sql("PRAGMA journal_mode = DELETE"))
-    assert "fix: Run PRAGMA journal_mode = WAL" in bare("doctor", books.url()).out
-    assert [bare("doctor", books.url(), *more).code for more in ([], ["--strict"])] == [Exit.OK, Exit.DIFFERENT]
+    assert "fix: Run PRAGMA journal_mode = WAL" in bare_cli("doctor", books.url()).out
+    assert [bare_cli("doctor", books.url(), *more).code for more in ([], ["--strict"])] == [Exit.OK, Exit.DIFFERENT]
     run(books, sql("PRAGMA journal_mode = WAL", "DROP TABLE tallymq_txn"))
-    ran = bare("doctor", books.url(), "-o", "json")
+    ran = bare_cli("doctor", books.url(), "-o", "json")
     assert (ran.code, [each["check"] for each in ran.data]) == (Exit.DIFFERENT, ["tables"])
-    assert bare("doctor", books.url() + "-missing").code == Exit.USAGE
-    ran = bare("doctor", f"postgresql://bank:hunter2@127.0.0.1:{free_port()}/bank")
+    assert bare_cli("doctor", books.url() + "-missing").code == Exit.USAGE
+    ran = bare_cli("doctor", f"postgresql://bank:hunter2@127.0.0.1:{free_port()}/bank")
     assert (ran.code, "hunter2" in ran.err) == (Exit.UNAVAILABLE, False)

@@ -174,8 +174,11 @@ async def test_checks_over_an_asyncpg_engine_leave_no_named_statement_behind_pgb
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("connect", [psycopg.connect, psycopg2.connect])
-def test_a_block_on_an_autocommit_connection_has_its_access_mode(pg, place, connect):
-    with contextlib.closing(connect(pg.url())) as connection, Tally(place.url, group="a", checker=pg.url()) as tally:
+def test_a_block_on_an_autocommit_connection_has_its_access_mode(pg, memory_broker, connect):
+    with (
+        contextlib.closing(connect(pg.url())) as connection,
+        Tally(memory_broker.url, group="a", checker=pg.url()) as tally,
+    ):
         setattr(connection, "read_only" if connect == psycopg.connect else "readonly", True)
         connection.deferrable = True
         connection.autocommit = True
@@ -186,8 +189,8 @@ def test_a_block_on_an_autocommit_connection_has_its_access_mode(pg, place, conn
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_psycopg2_sends_nothing_after_a_rollback_by_hand_and_works_inside_its_own_with(pg, place, autocommit):
-    place.create_topic("transfers")
+def test_psycopg2_sends_nothing_after_a_rollback_by_hand_and_works_inside_its_own_with(pg, memory_broker, autocommit):
+    memory_broker.create_topic("transfers")
 
     def transfer(body, then):
         with tally.transaction(connection) as tx:
@@ -197,15 +200,15 @@ def test_psycopg2_sends_nothing_after_a_rollback_by_hand_and_works_inside_its_ow
 
     with (
         contextlib.closing(psycopg2.connect(pg.url())) as connection,
-        Tally(place.url, group="a", checker=pg.url()) as tally,
+        Tally(memory_broker.url, group="a", checker=pg.url()) as tally,
     ):
         connection.autocommit = autocommit
         with pytest.raises(ConfigurationError, match="ended before its block"):
             transfer("rolled back", connection.rollback)
         with connection:
             transfer("sent", lambda: None)
-        place.wait_until_idle()
-    assert ([each.text() for each in place.messages("transfers")], pg.balance()) == (["sent"], 900)
+        memory_broker.wait_until_idle()
+    assert ([each.text() for each in memory_broker.messages("transfers")], pg.balance()) == (["sent"], 900)
 
 
 @pytest.mark.needs_postgres

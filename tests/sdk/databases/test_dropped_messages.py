@@ -30,10 +30,10 @@ WARNING = "published a message that was not sent"
         ("publish fail", 0),
     ],
 )
-def test_only_a_message_that_is_dropped_unasked_is_reported(place, path, caplog, steps, warnings):
+def test_only_a_message_that_is_dropped_unasked_is_reported(memory_broker, path, caplog, steps, warnings):
     engine = create_engine(f"sqlite:///{path}")
     sessions = sessionmaker(engine)
-    with Tally(place.url, service="bank", database=sessions) as tally:
+    with Tally(memory_broker.url, service="bank", database=sessions) as tally:
         tally.bind(sessions)
         session = sessions()
         for step in steps.split():
@@ -56,10 +56,10 @@ def test_only_a_message_that_is_dropped_unasked_is_reported(place, path, caplog,
     assert sum(WARNING in each and __file__ in each for each in caplog.messages) == warnings
 
 
-async def test_an_async_session_names_the_line_too(place, path, caplog):
+async def test_an_async_session_names_the_line_too(memory_broker, path, caplog):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
     sessions = async_sessionmaker(engine)
-    async with AsyncTally(place.url, service="bank", database=sessions) as tally:
+    async with AsyncTally(memory_broker.url, service="bank", database=sessions) as tally:
         tally.bind(sessions)
         async with sessions() as session:
             await tally.publish(session, "users", 1)

@@ -57,9 +57,9 @@ def shop(request, tmp_path):
 
 
 @pytest.fixture
-def tally(request, shop, place):
+def tally(request, shop, memory_broker):
     """A client that is created before its application, as beside `db = SQLAlchemy()`."""
-    with Tally(place.url, service="shop", database=shop.db.session, **getattr(request, "param", {})) as made:
+    with Tally(memory_broker.url, service="shop", database=shop.db.session, **getattr(request, "param", {})) as made:
         made.bind(shop.db.session)
         with shop.create_app().app_context():
             shop.db.create_all()
@@ -77,7 +77,7 @@ def deliver(tally, place, *bodies):
 
 
 @pytest.mark.parametrize("context", ["given", "inner", "request", "other application"])
-def test_the_applications_own_code_takes_effect_once(shop, tally, place, context):
+def test_the_applications_own_code_takes_effect_once(shop, tally, memory_broker, context):
     app = shop.apps[0]
     enter = {
         "given": nullcontext,
@@ -101,13 +101,13 @@ def test_the_applications_own_code_takes_effect_once(shop, tally, place, context
             shop.db.session.commit()
         assert message.attempt == 2
 
-    deliver(tally, place, "a")
+    deliver(tally, memory_broker, "a")
     assert shop.notes() == ["credit"]
     assert list(filter(None, commits)) == [2]
-    assert len(place.messages("receipts")) == 1
+    assert len(memory_broker.messages("receipts")) == 1
 
 
-def test_each_message_of_a_group_commit_has_its_own_context(shop, tally, place):
+def test_each_message_of_a_group_commit_has_its_own_context(shop, tally, memory_broker):
     sessions = set()
     ended = []
 
@@ -127,7 +127,7 @@ def test_each_message_of_a_group_commit_has_its_own_context(shop, tally, place):
         g.setdefault("users", []).append(message.text())
         shop.add("")
 
-    deliver(tally, place, *"abcdef")
+    deliver(tally, memory_broker, *"abcdef")
     assert shop.notes() == sorted(ended) == list("abcdef")
     assert len(sessions) < 6
 
@@ -135,7 +135,7 @@ def test_each_message_of_a_group_commit_has_its_own_context(shop, tally, place):
 @pytest.mark.parametrize(
     ("tally", "rolls_back"), [({}, False), ({}, True), ({"guard": False}, False)], indirect=["tally"]
 )
-def test_the_work_of_a_failed_inner_context_never_commits(shop, tally, place, caplog, rolls_back):
+def test_the_work_of_a_failed_inner_context_never_commits(shop, tally, memory_broker, caplog, rolls_back):
     @tally.consumer("transfers", retry=Retry(1), start_at="earliest")
     def credit(_message, session):
         try:
@@ -149,7 +149,7 @@ def test_the_work_of_a_failed_inner_context_never_commits(shop, tally, place, ca
                 shop.add("failed")
                 shop.db.session.commit()
 
-    deliver(tally, place, "a")
+    deliver(tally, memory_broker, "a")
     assert shop.notes() == (["failed"] if rolls_back else [])
     assert ("unfinished work cannot commit" in caplog.text) != rolls_back
 
@@ -166,9 +166,9 @@ def test_a_saga_runs_on_the_applications_session(shop, tally):
     wait_for("the saga", lambda: shop.notes() == ["done", "reserved"])
 
 
-def test_the_client_does_not_guess_its_application(place, tmp_path):
+def test_the_client_does_not_guess_its_application(memory_broker, tmp_path):
     shop = Shop(f"sqlite:///{tmp_path}/first.db")
-    with Tally(place.url, service="shop", database=shop.db.session) as early:
+    with Tally(memory_broker.url, service="shop", database=shop.db.session) as early:
         with pytest.raises(ConfigurationError, match="init_app"):
             early.start()
         first = shop.create_app()
@@ -176,7 +176,7 @@ def test_the_client_does_not_guess_its_application(place, tmp_path):
         with pytest.raises(ConfigurationError, match="several Flask applications"):
             early.start()
     with first.app_context():
-        tally = Tally(place.url, service="shop", database=shop.db.session)
+        tally = Tally(memory_broker.url, service="shop", database=shop.db.session)
     tally.migrate()
     assert [each.name for each in tmp_path.glob("*.db")] == ["first.db"]
 
@@ -207,19 +207,19 @@ def commit_inside(shop):
 
 
 @pytest.mark.parametrize("work", [dry_run, remove_inside, roll_back_inside, commit_inside])
-def test_uncommitted_work_cannot_pass_between_contexts(shop, tally, place, caplog, work):
+def test_uncommitted_work_cannot_pass_between_contexts(shop, tally, memory_broker, caplog, work):
     @tally.consumer("transfers", retry=Retry(1), start_at="earliest")
     def credit(_message, _session):
         work(shop)
         shop.add("credit")
 
-    deliver(tally, place, "a")
+    deliver(tally, memory_broker, "a")
     assert shop.notes() == []
     assert "unfinished work cannot commit" in caplog.text
 
 
 @pytest.mark.parametrize("options", [{}, {"group_commit": 10}], ids=["single", "group"])
-def test_a_context_that_the_handler_never_pops_ends_with_the_transaction(shop, tally, place, caplog, options):
+def test_a_context_that_the_handler_never_pops_ends_with_the_transaction(shop, tally, memory_broker, caplog, options):
     ended = []
     shop.apps[0].teardown_appcontext(lambda _error: ended.extend(g.get("notes", [])))
 
@@ -229,13 +229,13 @@ def test_a_context_that_the_handler_never_pops_ends_with_the_transaction(shop, t
         g.notes = [message.text()]
         shop.add(message.text())
 
-    deliver(tally, place, *"abc")
+    deliver(tally, memory_broker, *"abc")
     assert shop.notes() == sorted(ended) == list("abc")
     assert "failed" not in caplog.text
 
 
 @pytest.mark.parametrize("commits_first", [False, True])
-def test_a_commit_in_a_handlers_block_calls_after_commit_once(shop, tally, place, commits_first):
+def test_a_commit_in_a_handlers_block_calls_after_commit_once(shop, tally, memory_broker, commits_first):
     indexed = []
 
     @event.listens_for(shop.db.session, "before_commit")
@@ -254,13 +254,13 @@ def test_a_commit_in_a_handlers_block_calls_after_commit_once(shop, tally, place
             tx.publish("receipts", 1)
         assert message.attempt == 2
 
-    deliver(tally, place, "a")
+    deliver(tally, memory_broker, "a")
     assert shop.notes() == ["credit"]
     assert list(filter(None, indexed)) == [["credit"]]
-    assert len(place.messages("receipts")) == 1
+    assert len(memory_broker.messages("receipts")) == 1
 
 
-def test_a_failed_contexts_work_is_not_excused_by_a_later_rollback(shop, tally, place):
+def test_a_failed_contexts_work_is_not_excused_by_a_later_rollback(shop, tally, memory_broker):
     @tally.consumer("transfers", retry=Retry(1), group_commit=10, concurrency=1, start_at="earliest")
     def credit(message, session):
         with suppress(KeyError), current_app.app_context():
@@ -275,5 +275,5 @@ def test_a_failed_contexts_work_is_not_excused_by_a_later_rollback(shop, tally, 
             session.rollback()
         shop.add(message.text())
 
-    deliver(tally, place, *"abcd")
+    deliver(tally, memory_broker, *"abcd")
     assert shop.notes() == ["d"]

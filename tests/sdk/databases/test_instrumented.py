@@ -32,7 +32,7 @@ def instrumented(library, options):
 @pytest.mark.parametrize("options", [pytest.param({}, marks=pytest.mark.soak), OPTIONS], ids=["plain", "options"])
 @pytest.mark.parametrize("name", ALL_ADAPTERS)
 @pytest.mark.sample(14)
-async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, tmp_path, place):
+async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, tmp_path, memory_broker):
     bank = bank_of(request, tmp_path, name)
 
     async def handle(db, credit):
@@ -47,25 +47,25 @@ async def test_blocks_and_handlers_work_and_stay_traced(name, options, request, 
             stack.enter_context(instrumented(library, options))
         kit = await adapters.make(name, bank)
         stack.push_async_callback(kit.close)
-        assert await consume(kit, place, handle) == (1, 1)
+        assert await consume(kit, memory_broker, handle) == (1, 1)
         # OpenTelemetry has nothing for aiomysql, and does not see what aiosqlite runs without a cursor.
         assert "aio" in name or any(span.name.startswith("UPDATE") for span in traces.finished())
         for mode in ("half", "outbox"):
-            async with Running(client(kit, place, mode=mode), kit) as tally, kit.open() as db:
+            async with Running(client(kit, memory_broker, mode=mode), kit) as tally, kit.open() as db:
                 async with entered(tally.transaction(db)) as tx:
                     tx.publish("out", 10)
                     for sql in (ADD + "10", "COMMIT", "SAVEPOINT mine", ADD + "100"):
                         await done(kit.run(db, sql))
                     tx.publish("out", 100)
                     await done(kit.run(db, "ROLLBACK TO SAVEPOINT mine"))
-                await books(kit, place)
-        assert await books(kit, place) == (21, 21)
+                await books(kit, memory_broker)
+        assert await books(kit, memory_broker) == (21, 21)
 
 
 @pytest.mark.parametrize(
     "name", ["sqlite3", *(pytest.param(each, marks=pytest.mark.needs_postgres) for each in POLLED)]
 )
-async def test_a_service_migrates_and_polls_without_starting_traces(name, request, tmp_path, place):
+async def test_a_service_migrates_and_polls_without_starting_traces(name, request, tmp_path, memory_broker):
     bank = bank_of(request, tmp_path, name)
     with contextlib.closing(bank.connect()) as connection:
         connection.cursor().execute("DROP TABLE tallymq_outbox")
@@ -78,7 +78,7 @@ async def test_a_service_migrates_and_polls_without_starting_traces(name, reques
         stack.push_async_callback(kit.close)
         before = len(traces.finished())
         tally = kit.client(
-            place.url, service="bank", database=kit.sessions or kit.where, mode="outbox", inbox_keep="1d"
+            memory_broker.url, service="bank", database=kit.sessions or kit.where, mode="outbox", inbox_keep="1d"
         )
         assert "tallymq_outbox" in await done(tally.migrate())
 
@@ -89,6 +89,6 @@ async def test_a_service_migrates_and_polls_without_starting_traces(name, reques
         async with Running(tally, kit):
             with trace.get_tracer("bank").start_as_current_span("request"):
                 await kit.transfer(tally)
-            await place.until_idle()
+            await memory_broker.until_idle()
         assert [span.name for span in traces.finished()[before:] if span.parent is None] == ["request"]
     assert bank.balance() == 901

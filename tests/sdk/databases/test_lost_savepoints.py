@@ -11,7 +11,7 @@ from tests.support.sdk.adapters import DUPLICATE, SUBTRACT, sqlite_bank
 
 
 @pytest.mark.parametrize("steps", ["save method", "save ROLLBACK", "save conflict", "ROLLBACK BEGIN save ROLLBACK"])
-def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps):
+def test_a_cached_savepoint_commits_nothing_after_a_rollback(memory_broker, path, steps):
     def save(db):
         for sql in ("SAVEPOINT mine", SUBTRACT, "RELEASE mine"):
             db.execute(sql)
@@ -30,7 +30,10 @@ def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps)
             tx.publish("out", b"")
 
     books = sqlite_bank(path)
-    with Tally(place.url, group="bank", checker=books.url()) as tally, contextlib.closing(sqlite3.connect(path)) as db:
+    with (
+        Tally(memory_broker.url, group="bank", checker=books.url()) as tally,
+        contextlib.closing(sqlite3.connect(path)) as db,
+    ):
         with pytest.raises(ConfigurationError, match="No message was sent"):
             program(db)
         assert books.balance() == 1_000
@@ -40,10 +43,10 @@ def test_a_cached_savepoint_commits_nothing_after_a_rollback(place, path, steps)
 
 @pytest.mark.parametrize("raises", [False, True])
 @pytest.mark.parametrize("by_driver", [False, True])
-def test_a_session_that_fails_to_end_a_savepoint_cannot_commit(place, path, raises, by_driver):
+def test_a_session_that_fails_to_end_a_savepoint_cannot_commit(memory_broker, path, raises, by_driver):
     books = sqlite_bank(path)
     sessions = sqlalchemy.orm.sessionmaker(sqlalchemy.create_engine(books.url(), poolclass=sqlalchemy.NullPool))
-    with Tally(place.url, group="bank", checker=books.url()) as tally:
+    with Tally(memory_broker.url, group="bank", checker=books.url()) as tally:
         tally.bind(sessions)
         with sessions() as db:
             db.execute(sqlalchemy.text("SAVEPOINT mine"))
@@ -57,13 +60,13 @@ def test_a_session_that_fails_to_end_a_savepoint_cannot_commit(place, path, rais
                     raise KeyError
             with pytest.raises(ConfigurationError, match="No message was sent"):
                 db.commit()
-        place.wait_until_idle()
-    assert (books.balance(), place.messages("out")) == (1_000, [])
+        memory_broker.wait_until_idle()
+    assert (books.balance(), memory_broker.messages("out")) == (1_000, [])
 
 
 @pytest.mark.parametrize("ending", ["rollback", "close"])
 @pytest.mark.parametrize("is_rerouted", [False, True])
-def test_a_sessions_next_connection_is_guarded_too(place, path, ending, is_rerouted):
+def test_a_sessions_next_connection_is_guarded_too(memory_broker, path, ending, is_rerouted):
     def program(db):
         with tally.transaction(db) as tx:
             with tx.savepoint():
@@ -76,7 +79,7 @@ def test_a_sessions_next_connection_is_guarded_too(place, path, ending, is_rerou
 
     books = sqlite_bank(path)
     engine = sqlalchemy.create_engine(books.url(), poolclass=sqlalchemy.NullPool)
-    with Tally(place.url, group="bank", checker=books.url()) as tally, sqlalchemy.orm.Session(engine) as db:
+    with Tally(memory_broker.url, group="bank", checker=books.url()) as tally, sqlalchemy.orm.Session(engine) as db:
         with pytest.raises(ConfigurationError, match="No message was sent"):
             program(db)
         assert books.balance() == 1_000

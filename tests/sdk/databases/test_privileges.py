@@ -12,14 +12,14 @@ from tests.support.servers import Postgres
 
 @pytest.mark.needs_postgres
 def test_a_role_that_may_not_write_as_a_check_does_is_refused_at_start(
-    postgres: Postgres, place: Broker, caplog: pytest.LogCaptureFixture
+    postgres: Postgres, memory_broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     url = bank.url().replace("bank@", "reader@")
 
     def start() -> None:
-        with Tally(place.url, group="bank-a", checker=url) as tally:
+        with Tally(memory_broker.url, group="bank-a", checker=url) as tally:
             tally.start()
 
     with contextlib.closing(postgres.connect()) as server:

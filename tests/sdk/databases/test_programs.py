@@ -115,10 +115,10 @@ def check_books(place, ask):
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
 @pytest.mark.sample(30)
-async def test_senders(kit, place, mode, seeds):
-    async with Running(kit.client(place.url, group="bank", checker=kit.where, mode=mode), kit) as tally:
+async def test_senders(kit, memory_broker, mode, seeds):
+    async with Running(kit.client(memory_broker.url, group="bank", checker=kit.where, mode=mode), kit) as tally:
         for seed in seeds:
-            maybe_crash(place, seed, mode)
+            maybe_crash(memory_broker, seed, mode)
             with contextlib.suppress(Exception, SimulatedCrash):
                 async with kit.open() as db, entered(tally.transaction(db)) as tx:
                     await Program(seed, kit, db, tx.publish, tx.savepoint).run()
@@ -131,14 +131,14 @@ async def test_senders(kit, place, mode, seeds):
                         publish = functools.partial(tally.publish, db)
                         await Program(seed + 1_000, kit, db, publish, db.begin_nested, owns_transaction=True).run()
                         await done(db.commit())
-        await asyncio.to_thread(lambda: check_books(place, kit.bank.ask))
+        await asyncio.to_thread(lambda: check_books(memory_broker, kit.bank.ask))
 
 
 @pytest.mark.parametrize("seeds", SIZES)
 @pytest.mark.parametrize(("mode", "group_commit"), [("half", 0), ("outbox", 3)])
 @pytest.mark.sample(24)
-async def test_handlers(kit, place, mode, group_commit, seeds):
-    tally = kit.client(place.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
+async def test_handlers(kit, memory_broker, mode, group_commit, seeds):
+    tally = kit.client(memory_broker.url, group="bank", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
 
     async def handle(message, db):
         publish = functools.partial(tally.publish, db)
@@ -148,9 +148,9 @@ async def test_handlers(kit, place, mode, group_commit, seeds):
     for seed in seeds:
         await done(tally.publish("in", seed))
     async with Running(tally, kit):
-        await asyncio.to_thread(lambda: check_books(place, kit.bank.ask))
-    failed = {each.message.json() for each in place.dead_letters("in", "bank")}
-    assert failed.isdisjoint(int(message.text().partition("-")[0]) for message in place.messages("out"))
+        await asyncio.to_thread(lambda: check_books(memory_broker, kit.bank.ask))
+    failed = {each.message.json() for each in memory_broker.dead_letters("in", "bank")}
+    assert failed.isdisjoint(int(message.text().partition("-")[0]) for message in memory_broker.messages("out"))
     assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(len(seeds) - len(failed),)]
 
 

@@ -29,11 +29,11 @@ def bank(postgres: Postgres) -> adapters.Bank:
     return made
 
 
-def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:
+def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters.Bank, memory_broker: Broker) -> None:
     def connect() -> psycopg.Connection:
         return psycopg.connect(bank.url(), cursor_factory=psycopg.RawCursor)
 
-    with Tally(place.url, group="bank-a", checker=connect, inbox=connect) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=connect, inbox=connect) as tally:
 
         @tally.consumer("transfers", group="bank-b")
         def credit(message: Message, db: psycopg.Connection) -> None:
@@ -43,15 +43,15 @@ def test_a_raw_cursor_of_the_users_is_not_used_for_our_statements(bank: adapters
         with contextlib.closing(connect()) as connection, tally.transaction(connection) as tx:
             connection.execute(adapters.SUBTRACT)
             tx.publish("transfers", 1)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert bank.balance() == 901
 
 
-async def test_an_async_raw_cursor_is_not_used_for_our_statements(bank: adapters.Bank, place: Broker) -> None:
+async def test_an_async_raw_cursor_is_not_used_for_our_statements(bank: adapters.Bank, memory_broker: Broker) -> None:
     async def connect() -> psycopg.AsyncConnection:
         return await psycopg.AsyncConnection.connect(bank.url(), cursor_factory=psycopg.AsyncRawCursor)
 
-    async with AsyncTally(place.url, group="bank-a", checker=connect, inbox=connect) as tally:
+    async with AsyncTally(memory_broker.url, group="bank-a", checker=connect, inbox=connect) as tally:
 
         @tally.consumer("transfers", group="bank-b")
         async def credit(message: Message, db: psycopg.AsyncConnection) -> None:
@@ -61,14 +61,16 @@ async def test_an_async_raw_cursor_is_not_used_for_our_statements(bank: adapters
         async with await connect() as connection, tally.transaction(connection) as tx:
             await connection.execute(adapters.SUBTRACT)
             tx.publish("transfers", 1)
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
     assert bank.balance() == 901
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_a_pipeline_commits_with_and_without_messages(bank: adapters.Bank, place: Broker, autocommit: bool) -> None:
+def test_a_pipeline_commits_with_and_without_messages(
+    bank: adapters.Bank, memory_broker: Broker, autocommit: bool
+) -> None:
     with (
-        Tally(place.url, group="bank-a", checker=bank.url()) as tally,
+        Tally(memory_broker.url, group="bank-a", checker=bank.url()) as tally,
         psycopg.connect(bank.url(), autocommit=autocommit) as connection,
         connection.pipeline(),
     ):
@@ -79,18 +81,18 @@ def test_a_pipeline_commits_with_and_without_messages(bank: adapters.Bank, place
         with tally.transaction(connection):
             assert connection.execute(adapters.SUBTRACT + RETURNING).fetchone() == (800,)
         assert bank.balance() == 800
-    assert len(place.messages("transfers")) == 1
+    assert len(memory_broker.messages("transfers")) == 1
 
 
 @pytest.mark.parametrize("autocommit", [True, False])
 async def test_an_async_pipeline_commits_with_and_without_messages(
-    bank: adapters.Bank, place: Broker, autocommit: bool
+    bank: adapters.Bank, memory_broker: Broker, autocommit: bool
 ) -> None:
     async def connect() -> psycopg.AsyncConnection:
         return await psycopg.AsyncConnection.connect(bank.url(), autocommit=autocommit)
 
     async with (
-        AsyncTally(place.url, group="bank-a", checker=connect) as tally,
+        AsyncTally(memory_broker.url, group="bank-a", checker=connect) as tally,
         await connect() as connection,
         connection.pipeline(),
     ):
@@ -101,7 +103,7 @@ async def test_an_async_pipeline_commits_with_and_without_messages(
         async with tally.transaction(connection):
             assert await (await connection.execute(adapters.SUBTRACT + RETURNING)).fetchone() == (800,)
         assert bank.balance() == 800
-    assert len(place.messages("transfers")) == 1
+    assert len(memory_broker.messages("transfers")) == 1
 
 
 @pytest.fixture
@@ -140,7 +142,9 @@ async def test_handler_connections_use_named_statements_except_behind_pgbouncer(
 
 
 @pytest.mark.parametrize("by_url", [True, False])
-def test_a_database_without_an_encoding_is_read_like_any_other(postgres: Postgres, place: Broker, by_url: bool) -> None:
+def test_a_database_without_an_encoding_is_read_like_any_other(
+    postgres: Postgres, memory_broker: Broker, by_url: bool
+) -> None:
     """SQL_ASCII is the default of a server initialized under LANG=C. psycopg returns its text as bytes."""
     name = f"plain_{by_url}".lower()
     with contextlib.closing(postgres.connect()) as server:
@@ -148,8 +152,8 @@ def test_a_database_without_an_encoding_is_read_like_any_other(postgres: Postgre
     url = f"postgresql://bank@127.0.0.1:{postgres.port}/{name}"
     bank = adapters.Bank("postgresql", lambda: psycopg.connect(url), port=postgres.port)
     bank.prepare()
-    with Tally(place.url, group="bank-a", checker=url if by_url else bank.connect) as tally:
-        place.crash_after("database_commit")
+    with Tally(memory_broker.url, group="bank-a", checker=url if by_url else bank.connect) as tally:
+        memory_broker.crash_after("database_commit")
         with contextlib.closing(bank.connect()) as connection:
             assert connection.execute("SELECT 'text'").fetchone() == (b"text",)
             connection.rollback()
@@ -157,6 +161,6 @@ def test_a_database_without_an_encoding_is_read_like_any_other(postgres: Postgre
                 connection.execute(adapters.SUBTRACT)
                 tx.publish("transfers", 1)
         # Only the marker records the commit.
-        place.advance(6.1)
-        place.wait_until_idle(WAIT_S)
-        assert (bank.balance(), [message.json() for message in place.messages("transfers")]) == (900, [1])
+        memory_broker.advance(6.1)
+        memory_broker.wait_until_idle(WAIT_S)
+        assert (bank.balance(), [message.json() for message in memory_broker.messages("transfers")]) == (900, [1])

@@ -28,8 +28,8 @@ def client(place, path, kind=Tally, **options):
 
 @pytest.mark.sample(12)
 @pytest.mark.parametrize("batch", [0, 8])
-async def test_a_handlers_messages_commit_with_its_effect(kit, place, batch):
-    tally = kit.client(place.url, group="bank-b", checker=kit.where, inbox=kit.where)
+async def test_a_handlers_messages_commit_with_its_effect(kit, memory_broker, batch):
+    tally = kit.client(memory_broker.url, group="bank-b", checker=kit.where, inbox=kit.where)
 
     async def credit(given, db):
         for amount in (message.json() for message in (given if batch else [given])):
@@ -47,16 +47,16 @@ async def test_a_handlers_messages_commit_with_its_effect(kit, place, batch):
     tally.consumer("transfers", group="bank-b", retry=Retry(2, "1s"), concurrency=1, batch=batch)(
         kit.as_handler(credit)
     )
-    place.deliver_twice()
+    memory_broker.deliver_twice()
     async with Running(tally, kit):
-        await place.until_idle(WAIT_S)
-    assert (answers(place), kit.bank.balance()) == ([1, 4], 1_005)
-    assert [letter.message.json() for letter in place.dead_letters("transfers", "bank-b")] == [2]
+        await memory_broker.until_idle(WAIT_S)
+    assert (answers(memory_broker), kit.bank.balance()) == ([1, 4], 1_005)
+    assert [letter.message.json() for letter in memory_broker.dead_letters("transfers", "bank-b")] == [2]
 
 
 @pytest.mark.parametrize("step", ["prepared", "database_commit"])
-def test_a_crash_around_the_commit_neither_loses_nor_repeats_the_answer(place, path, step):
-    with client(place, path) as tally:
+def test_a_crash_around_the_commit_neither_loses_nor_repeats_the_answer(memory_broker, path, step):
+    with client(memory_broker, path) as tally:
 
         @tally.consumer("transfers", group="bank-b", retry=Retry(2, "1s"))
         def credit(message, db):
@@ -64,35 +64,38 @@ def test_a_crash_around_the_commit_neither_loses_nor_repeats_the_answer(place, p
             tally.publish(db, "answers", 1)
 
         tally.publish("transfers", 1)
-        place.crash_after(step)
+        memory_broker.crash_after(step)
         tally.start()
-        place.wait_until_idle(WAIT_S)
-        place.advance(6.1)
-        place.wait_until_idle(WAIT_S)
-        assert "check" in {each.decided_by for each in place.transactions()}
-    assert (answers(place), balance(path)) == ([1], 1_001)
+        memory_broker.wait_until_idle(WAIT_S)
+        memory_broker.advance(6.1)
+        memory_broker.wait_until_idle(WAIT_S)
+        assert "check" in {each.decided_by for each in memory_broker.transactions()}
+    assert (answers(memory_broker), balance(path)) == ([1], 1_001)
 
 
-async def test_a_blocking_handler_of_an_async_client_publishes(place, path):
-    async with client(place, path, AsyncTally) as tally:
+async def test_a_blocking_handler_of_an_async_client_publishes(memory_broker, path):
+    async with client(memory_broker, path, AsyncTally) as tally:
         tally.consumer("transfers", group="bank-b")(lambda message, db: tally.publish(db, "answers", 1))
         await tally.publish("transfers", 1)
         await tally.start()
-        await place.until_idle(WAIT_S)
-    assert answers(place) == [1]
+        await memory_broker.until_idle(WAIT_S)
+    assert answers(memory_broker) == [1]
 
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("fallback", ["", "outbox"])
-def test_a_service_that_cannot_store_the_answer_uses_no_attempt(place, path, caplog, fallback):
-    with client(place, path, fallback=fallback, fallback_after_s=0.1) as tally, contextlib.ExitStack() as outage:
+def test_a_service_that_cannot_store_the_answer_uses_no_attempt(memory_broker, path, caplog, fallback):
+    with (
+        client(memory_broker, path, fallback=fallback, fallback_after_s=0.1) as tally,
+        contextlib.ExitStack() as outage,
+    ):
         calls = []
 
         @tally.consumer("transfers", group="bank-b", retry=ONCE)
         def credit(message, db):
             calls.append(message.attempt)
             if len(calls) == 1:
-                outage.enter_context(place.unreachable())
+                outage.enter_context(memory_broker.unreachable())
             db.execute(ADD + "1")
             tally.publish(db, "answers", 1, timeout_s=0.1 if len(calls) == 1 else None)
 
@@ -100,14 +103,14 @@ def test_a_service_that_cannot_store_the_answer_uses_no_attempt(place, path, cap
         tally.start()
         wait_for("the outage", lambda: balance(path) == 1_001 if fallback else "cannot be stored" in caplog.text)
         outage.close()
-        wait_for("the answer", lambda: answers(place))
-        place.wait_until_idle(WAIT_S)
-    assert (answers(place), balance(path), set(calls)) == ([1], 1_001, {1})
+        wait_for("the answer", lambda: answers(memory_broker))
+        memory_broker.wait_until_idle(WAIT_S)
+    assert (answers(memory_broker), balance(path), set(calls)) == ([1], 1_001, {1})
 
 
-def test_publishing_needs_an_open_transaction_and_a_checker(place, path):
+def test_publishing_needs_an_open_transaction_and_a_checker(memory_broker, path):
     errors, connections = [], []
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer("transfers", group="bank-b")
         def credit(message, db):
@@ -118,7 +121,7 @@ def test_publishing_needs_an_open_transaction_and_a_checker(place, path):
 
         tally.publish("transfers", 1)
         tally.start()
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         assert errors == ["publish() in a handler's transaction needs a producer group."]
         with contextlib.closing(sqlite3.connect(path)) as unrelated:
             for connection in (connections[0], unrelated):
@@ -141,29 +144,29 @@ def handled_once(place, **databases):
     return answers(place), [letter.reason for letter in place.dead_letters("transfers", "bank-b")]
 
 
-def test_a_handler_cannot_publish_from_a_database_that_no_check_looks_at(place, path, tmp_path):
+def test_a_handler_cannot_publish_from_a_database_that_no_check_looks_at(memory_broker, path, tmp_path):
     other = adapters.sqlite_bank(tmp_path / "other.db")
     other.prepare()
-    sent, (reason,) = handled_once(place, checker=other.url(), inbox=f"sqlite:///{path}")
+    sent, (reason,) = handled_once(memory_broker, checker=other.url(), inbox=f"sqlite:///{path}")
     assert "another database or schema than database= (or checker=)" in reason
     assert (sent, balance(path)) == ([], 1_000)
 
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize(("check_by", "sent"), [("marker", []), ("pg_xact_status", [1])])
-def test_another_schema_matters_only_for_markers(place, postgres, check_by, sent):
+def test_another_schema_matters_only_for_markers(memory_broker, postgres, check_by, sent):
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     with bank.connect() as db:
         db.execute("CREATE SCHEMA IF NOT EXISTS elsewhere")
     url = bank.url() + "?options=-csearch_path%3Delsewhere"
     adapters.Bank("postgresql", lambda: psycopg.connect(url)).prepare()
-    assert handled_once(place, checker=url, inbox=bank.url(), check_by=check_by)[0] == sent
+    assert handled_once(memory_broker, checker=url, inbox=bank.url(), check_by=check_by)[0] == sent
 
 
 @pytest.mark.sample(6)
-async def test_the_inbox_and_the_checker_may_reach_one_database_in_different_ways(kit, place):
-    tally = kit.client(place.url, group="bank-b", checker=kit.bank.connect, inbox=kit.where)
+async def test_the_inbox_and_the_checker_may_reach_one_database_in_different_ways(kit, memory_broker):
+    tally = kit.client(memory_broker.url, group="bank-b", checker=kit.bank.connect, inbox=kit.where)
 
     async def answer(message, db):
         tally.publish(db, "answers", 1)
@@ -171,13 +174,13 @@ async def test_the_inbox_and_the_checker_may_reach_one_database_in_different_way
     await publish(kit, tally, 1)
     tally.consumer("transfers", group="bank-b", retry=ONCE)(kit.as_handler(answer))
     async with Running(tally, kit):
-        await place.until_idle(WAIT_S)
-    assert answers(place) == [1]
+        await memory_broker.until_idle(WAIT_S)
+    assert answers(memory_broker) == [1]
 
 
-def test_a_handler_that_outlasts_its_client_and_its_loop_releases_its_transaction(place, path):
+def test_a_handler_that_outlasts_its_client_and_its_loop_releases_its_transaction(memory_broker, path):
     began, closed = threading.Event(), threading.Event()
-    tally = client(place, path, AsyncTally, shutdown_timeout_s=0.01)
+    tally = client(memory_broker, path, AsyncTally, shutdown_timeout_s=0.01)
 
     @tally.consumer("transfers", group="bank-b")
     def credit(message, db):
@@ -197,4 +200,4 @@ def test_a_handler_that_outlasts_its_client_and_its_loop_releases_its_transactio
         closed.set()
         with contextlib.closing(sqlite3.connect(path, timeout=WAIT_S)) as db:
             db.execute("BEGIN IMMEDIATE")
-    assert (answers(place), balance(path)) == ([], 1_000)
+    assert (answers(memory_broker), balance(path)) == ([], 1_000)

@@ -24,12 +24,12 @@ def sessions(path):
 
 
 @pytest.fixture(params=["block", "bound block", "handler"])
-def run(request, place, sessions):
+def run(request, memory_broker, sessions):
     """Return a function that runs a program whose listener publishes `events(session)`. It returns what is sent."""
 
     def run(program, events=lambda _session: (), **options):
-        place.create_topic("out", 1)
-        with Tally(place.url, service="bank", database=sessions, **options) as tally:
+        memory_broker.create_topic("out", 1)
+        with Tally(memory_broker.url, service="bank", database=sessions, **options) as tally:
             event.listen(sessions, "before_commit", lambda db: [tally.publish(db, "out", each) for each in events(db)])
             if request.param == "bound block":
                 tally.bind(sessions)
@@ -40,8 +40,8 @@ def run(request, place, sessions):
             else:
                 with sessions() as db, tally.transaction(db):
                     program(db)
-            place.wait_until_idle(DEADLINE_S)
-        return [each.json() for each in place.messages("out")]
+            memory_broker.wait_until_idle(DEADLINE_S)
+        return [each.json() for each in memory_broker.messages("out")]
 
     return run
 

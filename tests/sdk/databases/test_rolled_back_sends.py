@@ -114,17 +114,17 @@ async def go_on_async(kit: Kit, tally: Any, undo: Undo) -> None:
 
 
 @pytest.mark.sample(3)
-async def test_work_that_the_database_rolled_back_sends_nothing(kit: Kit, place: Broker) -> None:
-    async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
+async def test_work_that_the_database_rolled_back_sends_nothing(kit: Kit, memory_broker: Broker) -> None:
+    async with Running(kit.client(memory_broker.url, group="bank-a", checker=kit.where), kit) as tally:
         with undoing(kit.bank) as undo, pytest.raises(ConfigurationError, match="the database undid it"):
             await (go_on_async(kit, tally, undo) if kit.is_async else asyncio.to_thread(go_on, kit, tally, undo))
-        assert (kit.bank.balance(), place.transactions()) == (1_000, [])
+        assert (kit.bank.balance(), memory_broker.transactions()) == (1_000, [])
         # The failure leaves no trace in the client or the connection pool.
         await kit.transfer(tally)
-    assert (kit.bank.balance(), len(place.messages("transfers"))) == (900, 1)
+    assert (kit.bank.balance(), len(memory_broker.messages("transfers"))) == (900, 1)
 
 
-def test_a_session_that_joins_a_rolled_back_transaction_sends_nothing(tmp_path: Path, place: Broker) -> None:
+def test_a_session_that_joins_a_rolled_back_transaction_sends_nothing(tmp_path: Path, memory_broker: Broker) -> None:
     bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     engine, sessions = create_engine(bank.url("pysqlite")), sessionmaker()
@@ -138,15 +138,15 @@ def test_a_session_that_joins_a_rolled_back_transaction_sends_nothing(tmp_path: 
                 session.execute(text(AFTER))
                 tally.publish(session, "transfers", 100)
 
-    with Tally(place.url, group="bank-a", checker=bank.url()) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=bank.url()) as tally:
         tally.bind(sessions)
         with pytest.raises(ConfigurationError, match="the database undid it"):
             work()
-    assert (bank.ask("SELECT * FROM account"), place.transactions()) == ([("it", 1_000)], [])
+    assert (bank.ask("SELECT * FROM account"), memory_broker.transactions()) == ([("it", 1_000)], [])
     engine.dispose()
 
 
-async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Path, place: Broker) -> None:
+async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Path, memory_broker: Broker) -> None:
     bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     engine, sessions = create_async_engine(bank.url("aiosqlite")), async_sessionmaker()
@@ -160,16 +160,16 @@ async def test_an_async_session_sends_nothing_for_rolled_back_work(tmp_path: Pat
                 await session.execute(text(AFTER))
                 await tally.publish(session, "transfers", 100)
 
-    async with AsyncTally(place.url, group="bank-a", checker=bank.url()) as tally:
+    async with AsyncTally(memory_broker.url, group="bank-a", checker=bank.url()) as tally:
         tally.bind(sessions)
         with pytest.raises(ConfigurationError, match="the database undid it"):
             await work()
-    assert (bank.ask("SELECT * FROM account"), place.transactions()) == ([("it", 1_000)], [])
+    assert (bank.ask("SELECT * FROM account"), memory_broker.transactions()) == ([("it", 1_000)], [])
     await engine.dispose()
 
 
 @pytest.mark.needs_postgres
-async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_the_markers(postgres, place):
+async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_the_markers(postgres, memory_broker):
     """Its dialect handles errors in a method of its own."""
 
     def audit(session):
@@ -180,7 +180,7 @@ async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_t
     bank.prepare()
     engine = create_async_engine(bank.url("asyncpg"))
     sessions = async_sessionmaker(engine)
-    async with AsyncTally(place.url, group="bank-a", checker=engine) as tally:
+    async with AsyncTally(memory_broker.url, group="bank-a", checker=engine) as tally:
         tally.bind(sessions)
         async with sessions() as session:
             await session.execute(text(TAKE))
@@ -188,20 +188,20 @@ async def test_nothing_is_sent_on_asyncpg_if_a_listener_catches_an_error_after_t
             event.listen(session.sync_session, "before_commit", audit)
             with pytest.raises(DBAPIError, match="aborted"):
                 await session.commit()
-        assert (bank.balance(), place.messages("transfers")) == (1_000, [])
+        assert (bank.balance(), memory_broker.messages("transfers")) == (1_000, [])
     await engine.dispose()
 
 
 @pytest.mark.needs_postgres
 def test_nothing_is_sent_if_a_listener_catches_a_postgresql_error_after_the_markers(
-    postgres: Postgres, place: Broker
+    postgres: Postgres, memory_broker: Broker
 ) -> None:
     """COMMIT then rolls back silently."""
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     engine = create_engine(bank.url("psycopg"), pool_size=1, max_overflow=0)
     sessions = sessionmaker(engine)
-    with Tally(place.url, group="bank-a", checker=engine) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=engine) as tally:
         tally.bind(sessions)
 
         def audit(session: Session) -> None:
@@ -217,9 +217,9 @@ def test_nothing_is_sent_if_a_listener_catches_a_postgresql_error_after_the_mark
         with engine.connect() as next_one:
             # The pool's only connection has no transaction left open.
             assert next_one.scalar(text("SELECT balance FROM account")) == 1_000
-        place.advance(6.1)
-        place.wait_until_idle()
-        assert (bank.balance(), place.messages("transfers")) == (1_000, [])
+        memory_broker.advance(6.1)
+        memory_broker.wait_until_idle()
+        assert (bank.balance(), memory_broker.messages("transfers")) == (1_000, [])
     engine.dispose()
 
 

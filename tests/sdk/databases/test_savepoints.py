@@ -117,27 +117,30 @@ async def sent(place):
     return sorted(message.json() for message in place.messages("transfers"))
 
 
-async def test_savepoints_withdraw_their_messages_at_any_depth(kit, place):
-    async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally, kit.open() as db:
+async def test_savepoints_withdraw_their_messages_at_any_depth(kit, memory_broker):
+    async with (
+        Running(kit.client(memory_broker.url, group="bank-a", checker=kit.where), kit) as tally,
+        kit.open() as db,
+    ):
         own = getattr(db, "begin_nested", None) or getattr(db, "transaction", None)
         for savepoint in (None, own):
             async with entered(tally.transaction(db)) as tx:
                 await nest(kit, db, tx.publish, savepoint or tx.savepoint)
-        assert (await sent(place), kit.bank.balance()) == ([2, 2, 4, 4, 64, 64], 1_140)
+        assert (await sent(memory_broker), kit.bank.balance()) == ([2, 2, 4, 4, 64, 64], 1_140)
         with contextlib.suppress(KeyError):
             async with entered(tally.transaction(db)) as tx:
                 await nest(kit, db, tx.publish, own or tx.savepoint)
                 raise KeyError
-        assert (len(await sent(place)), kit.bank.balance()) == (6, 1_140)
+        assert (len(await sent(memory_broker)), kit.bank.balance()) == (6, 1_140)
         with pytest.raises(ConfigurationError, match="not open"):
             tx.savepoint()
 
 
 @pytest.mark.parametrize("is_bound", [True, False])
-def test_a_sessions_messages_follow_every_kind_of_savepoint(path, place, is_bound):
+def test_a_sessions_messages_follow_every_kind_of_savepoint(path, memory_broker, is_bound):
     engine = sqlalchemy.create_engine(f"sqlite:///{path}")
     sessions = sessionmaker(engine)
-    with Tally(place.url, group="bank-a", checker=engine) as tally, sessions() as session:
+    with Tally(memory_broker.url, group="bank-a", checker=engine) as tally, sessions() as session:
         if is_bound:
             tally.bind(sessions)
         with session.begin() if is_bound else tally.transaction(session):
@@ -156,17 +159,17 @@ def test_a_sessions_messages_follow_every_kind_of_savepoint(path, place, is_boun
             adapters.on_session(session, "SAVEPOINT by_hand")
             tally.publish(session, "transfers", "by hand")
             adapters.on_session(session, "ROLLBACK TO by_hand")
-        place.wait_until_idle(WAIT_S)
-        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+        memory_broker.wait_until_idle(WAIT_S)
+        assert [message.text() for message in memory_broker.messages("transfers")] == ["kept"]
     engine.dispose()
 
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("pipeline", [False, True])
-def test_psycopgs_silent_rollbacks_withdraw_too(postgres, place, pipeline):
+def test_psycopgs_silent_rollbacks_withdraw_too(postgres, memory_broker, pipeline):
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
-    with Tally(place.url, group="bank-a", checker=bank.url()) as tally, bank.connect() as db:
+    with Tally(memory_broker.url, group="bank-a", checker=bank.url()) as tally, bank.connect() as db:
         with db.pipeline() if pipeline else contextlib.nullcontext(), tally.transaction(db) as tx:
             tx.publish("transfers", "kept")
             with db.transaction(force_rollback=True):
@@ -175,12 +178,12 @@ def test_psycopgs_silent_rollbacks_withdraw_too(postgres, place, pipeline):
                 tx.publish("transfers", "outer")
                 with tx.savepoint():
                     raise psycopg.Rollback(outer)
-        place.wait_until_idle(WAIT_S)
-        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+        memory_broker.wait_until_idle(WAIT_S)
+        assert [message.text() for message in memory_broker.messages("transfers")] == ["kept"]
 
 
-def test_a_block_fails_if_the_error_in_its_savepoint_ended_the_whole_transaction(path, place):
-    tally = Tally(place.url, group="bank-a", checker=f"sqlite:///{path}")
+def test_a_block_fails_if_the_error_in_its_savepoint_ended_the_whole_transaction(path, memory_broker):
+    tally = Tally(memory_broker.url, group="bank-a", checker=f"sqlite:///{path}")
     with tally, contextlib.closing(sqlite3.connect(path)) as db:
         with pytest.raises(ConfigurationError, match="ended before its block"), tally.transaction(db) as tx:  # noqa: PT012
             with pytest.raises(sqlite3.IntegrityError), tx.savepoint():
@@ -190,9 +193,11 @@ def test_a_block_fails_if_the_error_in_its_savepoint_ended_the_whole_transaction
 
 
 @pytest.mark.parametrize("mode", ["conditional_savepoint", "create_savepoint"])
-def test_the_savepoints_of_a_session_on_the_blocks_connection_withdraw_before_their_first_statement(path, place, mode):
+def test_the_savepoints_of_a_session_on_the_blocks_connection_withdraw_before_their_first_statement(
+    path, memory_broker, mode
+):
     engine = sqlalchemy.create_engine(f"sqlite:///{path}")
-    with Tally(place.url, group="bank-a", checker=engine) as tally, engine.connect() as db:
+    with Tally(memory_broker.url, group="bank-a", checker=engine) as tally, engine.connect() as db:
         with tally.transaction(db) as tx, Session(db, join_transaction_mode=mode) as session:
             with session.begin():
                 tx.publish("transfers", "kept")
@@ -203,19 +208,19 @@ def test_the_savepoints_of_a_session_on_the_blocks_connection_withdraw_before_th
                 with contextlib.suppress(sqlalchemy.exc.IntegrityError), session.begin():
                     tx.publish("transfers", "the session's transaction is a savepoint")
                     adapters.on_session(session, DUPLICATE)
-        place.wait_until_idle(WAIT_S)
-        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+        memory_broker.wait_until_idle(WAIT_S)
+        assert [message.text() for message in memory_broker.messages("transfers")] == ["kept"]
     engine.dispose()
 
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("check_by", ["marker", "pg_xact_status"])
-def test_an_outer_savepoint_withdraws_what_a_joined_session_has_committed(postgres, place, check_by):
+def test_an_outer_savepoint_withdraws_what_a_joined_session_has_committed(postgres, memory_broker, check_by):
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     engine = sqlalchemy.create_engine(bank.url("psycopg"))
     sessions = sessionmaker()
-    with Tally(place.url, group="bank-a", checker=engine, check_by=check_by) as tally, engine.connect() as db:
+    with Tally(memory_broker.url, group="bank-a", checker=engine, check_by=check_by) as tally, engine.connect() as db:
         tally.bind(sessions)
         with db.begin():
             for body in ("kept", "withdrawn"):
@@ -227,7 +232,7 @@ def test_an_outer_savepoint_withdraws_what_a_joined_session_has_committed(postgr
             with Session(db) as session, tally.transaction(session) as tx:
                 tx.publish("transfers", "of a block")
             db.exec_driver_sql("ROLLBACK TO by_hand")
-        place.advance(6.1)
-        place.wait_until_idle(WAIT_S)
-        assert [message.text() for message in place.messages("transfers")] == ["kept"]
+        memory_broker.advance(6.1)
+        memory_broker.wait_until_idle(WAIT_S)
+        assert [message.text() for message in memory_broker.messages("transfers")] == ["kept"]
     engine.dispose()

@@ -29,10 +29,10 @@ def engine(path):
 
 
 @pytest.mark.parametrize("scope", [None, threading.get_ident, *BY_REQUEST])
-def test_a_failed_attempt_leaves_nothing(place, path, engine, scope):
+def test_a_failed_attempt_leaves_nothing(memory_broker, path, engine, scope):
     scoped = scoped_session(sessionmaker(engine), scope)
-    place.create_topic("receipts")
-    with Tally(place.url, service="bank", database=scoped) as tally:
+    memory_broker.create_topic("receipts")
+    with Tally(memory_broker.url, service="bank", database=scoped) as tally:
 
         @tally.consumer("transfers", retry=RETRY, start_at="earliest")
         def credit(message, db):
@@ -47,17 +47,17 @@ def test_a_failed_attempt_leaves_nothing(place, path, engine, scope):
         for number in range(3):
             tally.publish("transfers", number)
         tally.start()
-        wait_for("the receipts", lambda: len(place.messages("receipts")) == 6)
+        wait_for("the receipts", lambda: len(memory_broker.messages("receipts")) == 6)
     assert balance(path) == 1_006
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("scope", [asyncio.current_task, *BY_REQUEST])
-async def test_a_failed_async_attempt_leaves_nothing(place, path, scope):
+async def test_a_failed_async_attempt_leaves_nothing(memory_broker, path, scope):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}", connect_args={"timeout": DEADLINE_S})
     scoped = async_scoped_session(async_sessionmaker(engine), scope)
-    place.create_topic("receipts")
-    async with AsyncTally(place.url, service="bank", database=scoped) as tally:
+    memory_broker.create_topic("receipts")
+    async with AsyncTally(memory_broker.url, service="bank", database=scoped) as tally:
         tally.bind(scoped)
 
         @tally.consumer("transfers", retry=RETRY, start_at="earliest")
@@ -73,15 +73,15 @@ async def test_a_failed_async_attempt_leaves_nothing(place, path, scope):
         for number in range(3):
             await tally.publish("transfers", number)
         await tally.start()
-        await until(lambda: len(place.messages("receipts")) == 6)
+        await until(lambda: len(memory_broker.messages("receipts")) == 6)
     await engine.dispose()
     assert balance(path) == 1_006
 
 
 @pytest.mark.parametrize("is_database", [False, True], ids=["only bound", "another scope"])
-def test_a_commit_outside_the_handlers_transaction_is_reported(place, engine, caplog, is_database):
+def test_a_commit_outside_the_handlers_transaction_is_reported(memory_broker, engine, caplog, is_database):
     scoped = scoped_session(sessionmaker(engine), lambda: REQUEST.get(None))
-    with Tally(place.url, service="bank", database=scoped if is_database else engine) as tally:
+    with Tally(memory_broker.url, service="bank", database=scoped if is_database else engine) as tally:
         tally.bind(scoped)
 
         @tally.consumer("transfers")
@@ -91,22 +91,22 @@ def test_a_commit_outside_the_handlers_transaction_is_reported(place, engine, ca
 
         tally.start()
         tally.publish("transfers", 1)
-        place.wait_until_idle(DEADLINE_S)
+        memory_broker.wait_until_idle(DEADLINE_S)
     assert sum("commits outside the handler's" in each and __file__ in each for each in caplog.messages) == 1
 
 
-def test_a_block_takes_a_scoped_session(place, path, engine):
+def test_a_block_takes_a_scoped_session(memory_broker, path, engine):
     scoped = scoped_session(sessionmaker(engine))
-    with Tally(place.url, service="bank", database=scoped) as tally, tally.transaction(scoped):
+    with Tally(memory_broker.url, service="bank", database=scoped) as tally, tally.transaction(scoped):
         scoped.execute(CREDIT)
         tally.publish(scoped, "receipts", 1)
     assert balance(path) == 1_001
-    assert len(place.messages("receipts")) == 1
+    assert len(memory_broker.messages("receipts")) == 1
 
 
 @pytest.mark.parametrize("options", [{}, {"group_commit": 10}], ids=["single", "group"])
-def test_a_listener_that_a_handler_adds_ends_with_its_attempt(place, path, engine, options):
-    with Tally(place.url, service="bank", database=scoped_session(sessionmaker(engine))) as tally:
+def test_a_listener_that_a_handler_adds_ends_with_its_attempt(memory_broker, path, engine, options):
+    with Tally(memory_broker.url, service="bank", database=scoped_session(sessionmaker(engine))) as tally:
 
         @tally.consumer("transfers", retry=RETRY, concurrency=1, start_at="earliest", **options)
         def credit(message, db):
@@ -116,9 +116,9 @@ def test_a_listener_that_a_handler_adds_ends_with_its_attempt(place, path, engin
         for number in range(3):
             tally.publish("transfers", number)
         tally.start()
-        place.wait_until_idle(DEADLINE_S)
-        place.advance(1)
-        place.wait_until_idle(DEADLINE_S)
+        memory_broker.wait_until_idle(DEADLINE_S)
+        memory_broker.advance(1)
+        memory_broker.wait_until_idle(DEADLINE_S)
     assert balance(path) == 1_003
 
 
@@ -127,9 +127,13 @@ def test_a_listener_that_a_handler_adds_ends_with_its_attempt(place, path, engin
     [(text("SELECT 1"), False, 1_001), (CREDIT, False, 1_000), (text("SELECT 1"), True, 1_000)],
     ids=["read", "write", "set by hand"],
 )
-def test_remove_neither_drops_work_nor_replaces_the_session(place, path, engine, first, is_set_by_hand, expected):
+def test_remove_neither_drops_work_nor_replaces_the_session(
+    memory_broker, path, engine, first, is_set_by_hand, expected
+):
     scoped = scoped_session(sessionmaker(engine))
-    with Tally(place.url, service="bank", database=scoped.session_factory if is_set_by_hand else scoped) as tally:
+    with Tally(
+        memory_broker.url, service="bank", database=scoped.session_factory if is_set_by_hand else scoped
+    ) as tally:
 
         @tally.consumer("transfers", retry=Retry(1))
         def credit(_message, db):
@@ -142,7 +146,7 @@ def test_remove_neither_drops_work_nor_replaces_the_session(place, path, engine,
 
         tally.start()
         tally.publish("transfers", 1)
-        place.wait_until_idle(DEADLINE_S)
+        memory_broker.wait_until_idle(DEADLINE_S)
     assert balance(path) == expected
 
 
@@ -150,8 +154,8 @@ def credit_at_commit(session):
     session.execute(CREDIT)
 
 
-def test_a_function_that_is_added_once_keeps_listening(place, path, engine):
-    with Tally(place.url, service="bank", database=scoped_session(sessionmaker(engine))) as tally:
+def test_a_function_that_is_added_once_keeps_listening(memory_broker, path, engine):
+    with Tally(memory_broker.url, service="bank", database=scoped_session(sessionmaker(engine))) as tally:
 
         @tally.consumer("transfers", concurrency=1)
         def credit(message, db):
@@ -161,7 +165,7 @@ def test_a_function_that_is_added_once_keeps_listening(place, path, engine):
         tally.start()
         for number in range(3):
             tally.publish("transfers", number)
-            place.wait_until_idle(DEADLINE_S)
+            memory_broker.wait_until_idle(DEADLINE_S)
     assert balance(path) == 1_003
 
 
@@ -184,15 +188,17 @@ def add_info(db):
         (REQUEST.get, None, add_info, 0),
     ],
 )
-def test_the_loss_of_a_listener_or_of_info_is_reported(place, engine, caplog, scope, at_start, in_handler, warnings):
+def test_the_loss_of_a_listener_or_of_info_is_reported(
+    memory_broker, engine, caplog, scope, at_start, in_handler, warnings
+):
     scoped = scoped_session(sessionmaker(engine), scope)
     if at_start:
         at_start(scoped())
-    with Tally(place.url, service="bank", database=scoped) as tally:
+    with Tally(memory_broker.url, service="bank", database=scoped) as tally:
         tally.bind(scoped)
         tally.consumer("transfers")(lambda message, db: in_handler and in_handler(db))
         tally.start()
         for number in range(2):
             tally.publish("transfers", number)
-            place.wait_until_idle(DEADLINE_S)
+            memory_broker.wait_until_idle(DEADLINE_S)
     assert sum("gets a new session" in each for each in caplog.messages) == warnings

@@ -24,16 +24,16 @@ def engines(bank: Bank, money: Path) -> tuple[Engine, Engine]:
 
 
 def test_a_session_that_only_read_another_database_sends_as_any_other(
-    place: Broker, engines: tuple[Engine, Engine], caplog: pytest.LogCaptureFixture
+    memory_broker: Broker, engines: tuple[Engine, Engine], caplog: pytest.LogCaptureFixture
 ) -> None:
     """For example, a login is read from a separate database, or data from a replica."""
     main, other = engines
     sessions = sessionmaker(main, binds={Account: other})
-    with Tally(place.url, group="bank-a", checker=main) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=main) as tally:
         tally.bind(sessions)
         with sessions.begin() as session:
             tally.publish(session, "transfers", session.get_one(Account, "it").balance)
-    assert [message.json() for message in place.messages("transfers")] == [1_000]
+    assert [message.json() for message in memory_broker.messages("transfers")] == [1_000]
     assert "each commits by itself" not in caplog.text
     for engine in engines:
         engine.dispose()
@@ -41,7 +41,11 @@ def test_a_session_that_only_read_another_database_sends_as_any_other(
 
 @pytest.mark.parametrize("is_flushed", [True, False])
 def test_a_session_that_changed_another_database_alone_sends_nothing(
-    place: Broker, engines: tuple[Engine, Engine], money: Path, caplog: pytest.LogCaptureFixture, is_flushed: bool
+    memory_broker: Broker,
+    engines: tuple[Engine, Engine],
+    money: Path,
+    caplog: pytest.LogCaptureFixture,
+    is_flushed: bool,
 ) -> None:
     main, other = engines
     sessions = sessionmaker(main, binds={Account: other})
@@ -53,20 +57,20 @@ def test_a_session_that_changed_another_database_alone_sends_nothing(
             session.execute(update(Account).values(balance=Account.balance - 100))
         tally.publish(session, "transfers", 100)
 
-    with Tally(place.url, group="bank-a", checker=main) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=main) as tally:
         tally.bind(sessions)
         with (
             pytest.raises(ConfigurationError, match=r"but has changed Engine\(.*money\.db"),
             sessions.begin() as session,
         ):
             transfer(session)
-        assert (balance(money), place.transactions()) == (1_000, [])
+        assert (balance(money), memory_broker.transactions()) == (1_000, [])
         # Declaring that both databases belong to the transaction logs one warning.
         for _again in range(2):
             with sessions.begin() as session:
                 session.connection()
                 transfer(session)
-    assert (balance(money), len(place.messages("transfers"))) == (800, 2)
+    assert (balance(money), len(memory_broker.messages("transfers"))) == (800, 2)
     assert caplog.text.count("each commits by itself") == 1
     for engine in engines:
         engine.dispose()

@@ -25,7 +25,7 @@ POSTGRES, MARIADB = pytest.mark.needs_postgres, pytest.mark.needs_mariadb
 kit = kit_fixture(ALL_ADAPTERS)
 
 
-async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
+async def test_a_commit_in_a_block_waits_for_its_end(kit, memory_broker):
     async def transfer(commit, error=None):
         async with entered(tally.transaction(db)) as tx:
             await done(kit.run(db, ADD + "1"))
@@ -34,7 +34,7 @@ async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
             await done(commit())
             adapters.raise_if(error)
 
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         commits = [lambda: kit.run(db, "/* done */ commit;"), lambda: end(db, "commit")]
         comment = "/* a /* b */ c */" if kit.bank.dialect == "postgresql" else "/* a /* b */"
         commits.append(lambda: kit.run(db, f"{comment} COMMIT"))
@@ -42,7 +42,7 @@ async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
             await transfer(commit)
             with pytest.raises(KeyError):
                 await transfer(commit, KeyError())
-        assert await books(kit, place) == (len(commits), len(commits))
+        assert await books(kit, memory_broker) == (len(commits), len(commits))
         # Afterwards the connection is the program's own again.
         await done(kit.run(db, ADD + "10"))
         await done(commits[0]())
@@ -50,7 +50,7 @@ async def test_a_commit_in_a_block_waits_for_its_end(kit, place):
 
 
 @pytest.mark.parametrize("group_commit", [0, 10])
-async def test_a_handler_keeps_what_it_commits_and_loses_what_it_rolls_back(kit, place, group_commit):
+async def test_a_handler_keeps_what_it_commits_and_loses_what_it_rolls_back(kit, memory_broker, group_commit):
     async def handle(db, credit):
         await credit(1)
         with contextlib.suppress(Exception):
@@ -68,34 +68,34 @@ async def test_a_handler_keeps_what_it_commits_and_loses_what_it_rolls_back(kit,
         await end(db, "commit")
         await done(getattr(db, "ensure_closed", db.close)())
 
-    assert await consume(kit, place, handle, 3, group_commit=group_commit) == (30, 30)
+    assert await consume(kit, memory_broker, handle, 3, group_commit=group_commit) == (30, 30)
     assert kit.bank.ask("SELECT count(*) FROM tallymq_inbox") == [(3,)]
 
 
-async def test_a_handler_that_fails_after_its_commit_leaves_nothing(kit, place):
+async def test_a_handler_that_fails_after_its_commit_leaves_nothing(kit, memory_broker):
     async def handle(db, credit):
         await credit(1)
         await end(db, "commit")
         raise KeyError(1213)
 
-    assert await consume(kit, place, handle, 2, group_commit=10) == (0, 0)
-    assert (kit.bank.ask("SELECT * FROM tallymq_inbox"), len(place.dead_letters("in", "bank"))) == ([], 2)
+    assert await consume(kit, memory_broker, handle, 2, group_commit=10) == (0, 0)
+    assert (kit.bank.ask("SELECT * FROM tallymq_inbox"), len(memory_broker.dead_letters("in", "bank"))) == ([], 2)
 
 
 @only("sqlite3")
-async def test_a_handlers_own_error_is_not_taken_for_a_deadlock(kit, place):
+async def test_a_handlers_own_error_is_not_taken_for_a_deadlock(kit, memory_broker):
     calls = []
 
     async def handle(db, _credit):
         calls.append(db)
         raise KeyError(1213)
 
-    await consume(kit, place, handle)
+    await consume(kit, memory_broker, handle)
     assert len(calls) == 1
 
 
 @only("psycopg", "psycopg2", "asyncpg", "sqlalchemy-session-psycopg")
-async def test_a_deadlock_that_a_handler_rolls_back_and_swallows_is_retried(kit, place):
+async def test_a_deadlock_that_a_handler_rolls_back_and_swallows_is_retried(kit, memory_broker):
     failures = ["DO $$BEGIN RAISE deadlock_detected; END$$"] * 3
 
     async def handle(db, credit):
@@ -105,7 +105,7 @@ async def test_a_deadlock_that_a_handler_rolls_back_and_swallows_is_retried(kit,
         except Exception:  # noqa: BLE001 - the slip
             await end(db, "rollback")
 
-    assert await consume(kit, place, handle) == (1, 1)
+    assert await consume(kit, memory_broker, handle) == (1, 1)
 
 
 class Base(DeclarativeBase):
@@ -119,7 +119,7 @@ class Account(Base):
 
 
 @only("sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-asyncpg", "sqlalchemy-session-pymysql")
-async def test_a_handlers_session_goes_on_after_a_failed_flush(kit, place):
+async def test_a_handlers_session_goes_on_after_a_failed_flush(kit, memory_broker):
     async def handle(db, credit):
         for amount in (1, 2):
             db.add(Account(id="it", balance=0))
@@ -129,34 +129,34 @@ async def test_a_handlers_session_goes_on_after_a_failed_flush(kit, place):
             async with entered(db.begin()):
                 await credit(amount)
 
-    assert await consume(kit, place, handle, 2) == (6, 6)
+    assert await consume(kit, memory_broker, handle, 2) == (6, 6)
 
 
 @only("sqlalchemy-session-pysqlite", "sqlalchemy-session-psycopg2")
-async def test_commits_beneath_a_session_commit_nothing_early(kit, place):
+async def test_commits_beneath_a_session_commit_nothing_early(kit, memory_broker):
     async def handle(db, credit):
         await credit(1)
         db.connection().commit()
         db.connection().connection.commit()
         db.get_transaction().commit()
 
-    assert await consume(kit, place, handle) == (0, 0)
-    assert "transaction object" in place.dead_letters("in", "bank")[0].reason
+    assert await consume(kit, memory_broker, handle) == (0, 0)
+    assert "transaction object" in memory_broker.dead_letters("in", "bank")[0].reason
 
 
 @only("sqlite3", "aiosqlite")
-async def test_a_script_commits_nothing_early(kit, place):
+async def test_a_script_commits_nothing_early(kit, memory_broker):
     async def handle(db, credit):
         await credit(1)
         await done(db.executescript(f"{ADD}2; {ADD}4;"))
         assert kit.bank.balance() == 1_000
 
-    assert await consume(kit, place, handle) == (7, 1)
+    assert await consume(kit, memory_broker, handle) == (7, 1)
 
 
 @only("psycopg2", "psycopg")
-async def test_a_program_that_catches_the_refusal_of_its_script_cannot_repeat_its_work(kit, place):
-    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db, db.cursor() as cursor:
+async def test_a_program_that_catches_the_refusal_of_its_script_cannot_repeat_its_work(kit, memory_broker):
+    with client(kit, memory_broker) as tally, contextlib.closing(kit.connect()) as db, db.cursor() as cursor:
         with pytest.raises(ConfigurationError, match="was not run"), tally.transaction(db) as tx:  # noqa: PT012
             for _attempt in range(3):
                 with contextlib.suppress(Exception):
@@ -164,7 +164,7 @@ async def test_a_program_that_catches_the_refusal_of_its_script_cannot_repeat_it
                     db.commit()
                     cursor.execute("SELECT 1; ROLLBACK")
             tx.publish("out", 1)
-        assert await books(kit, place) == (0, 0)
+        assert await books(kit, memory_broker) == (0, 0)
 
 
 @only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
@@ -176,15 +176,15 @@ async def test_a_program_that_catches_the_refusal_of_its_script_cannot_repeat_it
         "publish commit debit close",
     ],
 )
-async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(kit, place, script):
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(kit, memory_broker, script):
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         steps = {"debit": lambda: kit.run(db, ADD + "1"), "publish": lambda: tally.publish(db, "out", 1)}
         steps["ROLLBACK"] = lambda: kit.run(db, "ROLLBACK")
         with pytest.raises(ConfigurationError, match=r"[Nn]o message was sent"):  # noqa: PT012
             async with tally.transaction(db):
                 for step in script.split():
                     await (steps.get(step) or getattr(db, step))()
-        assert await books(kit, place) == (0, 0)
+        assert await books(kit, memory_broker) == (0, 0)
 
 
 @only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
@@ -196,20 +196,20 @@ async def test_a_block_fails_if_its_cleanup_would_part_a_debit_from_its_message(
     ],
 )
 async def test_a_rollback_that_may_part_a_debit_from_its_message_warns(
-    kit, place, caplog, monkeypatch, script, expected, warning
+    kit, memory_broker, caplog, monkeypatch, script, expected, warning
 ):
     monkeypatch.setattr("tallymq._base.call_sites._logged", set())
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         steps = {"debit": lambda: kit.run(db, ADD + "1"), "publish": lambda: tally.publish(db, "out", 1)}
         async with tally.transaction(db):
             for step in script.split():
                 await (steps.get(step) or getattr(db, step))()
-        assert await books(kit, place) == expected
+        assert await books(kit, memory_broker) == expected
     assert warning in caplog.text
 
 
 @only("psycopg")
-async def test_a_setting_that_a_commit_cannot_end_warns_and_never_reaches_the_next_message(kit, place, caplog):
+async def test_a_setting_that_a_commit_cannot_end_warns_and_never_reaches_the_next_message(kit, memory_broker, caplog):
     seen = set()
 
     async def handle(db, credit):
@@ -218,15 +218,15 @@ async def test_a_setting_that_a_commit_cannot_end_warns_and_never_reaches_the_ne
         db.commit()
         await credit(1)
 
-    assert await consume(kit, place, handle, 3, group_commit=10) == (3, 3)
+    assert await consume(kit, memory_broker, handle, 3, group_commit=10) == (3, 3)
     assert seen == {("",)}
     assert "could not end" in caplog.text
 
 
 @only("psycopg")
 @pytest.mark.parametrize(("last_statement", "expected"), [("SELECT 1", "off"), (ADD + "1", "on")])
-async def test_a_commit_is_asynchronous_only_if_all_its_work_allows_that(kit, place, last_statement, expected):
-    with client(kit, place) as tally, kit.connect() as db:
+async def test_a_commit_is_asynchronous_only_if_all_its_work_allows_that(kit, memory_broker, last_statement, expected):
+    with client(kit, memory_broker) as tally, kit.connect() as db:
         db.execute("SET synchronous_commit = on; COMMIT")
         with tally.transaction(db):
             db.execute(f"SET LOCAL synchronous_commit = off; {ADD}1")
@@ -239,7 +239,7 @@ async def test_a_commit_is_asynchronous_only_if_all_its_work_allows_that(kit, pl
 
 @only("sqlalchemy-session-pysqlite")
 @pytest.mark.parametrize("place_of_events", ["object", "closure"])
-async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, place, place_of_events):
+async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, memory_broker, place_of_events):
     def publish_events(_session):
         for events in (account.events, queue):
             while events:
@@ -247,24 +247,24 @@ async def test_a_listener_publishes_the_events_that_follow_the_last_commit(kit, 
 
     queue = [1]
     sqlalchemy.event.listen(kit.sessions, "before_commit", publish_events)
-    with client(kit, place) as tally, kit.sessions() as db:
+    with client(kit, memory_broker) as tally, kit.sessions() as db:
         with tally.transaction(db) as tx:
             account = db.get_one(Account, "it")
             account.events = []
             account.balance += 3
             db.commit()
             (account.events if place_of_events == "object" else queue).append(2)
-        assert await books(kit, place) == (3, 3)
+        assert await books(kit, memory_broker) == (3, 3)
 
 
 @only("sqlalchemy-session-pysqlite")
-async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, place, caplog):
-    with client(kit, place) as tally, kit.sessions() as db:
+async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, memory_broker, caplog):
+    with client(kit, memory_broker) as tally, kit.sessions() as db:
         with tally.transaction(db) as tx:
             sqlalchemy.event.listen(db, "before_commit", lambda _session: tx.publish("out", 1))
             kit.run(db, ADD + "1")
             db.commit()
-        assert await books(kit, place) == (1, 1)
+        assert await books(kit, memory_broker) == (1, 1)
     assert "do not run again" in caplog.text
 
 
@@ -273,7 +273,7 @@ async def test_the_real_commit_does_not_repeat_a_listeners_message(kit, place, c
     ("sql", "failures"), [(DUPLICATE, 0), ("SELECT * FROM absent", 2), ("UPDATE account SET balance = NULL", 2)]
 )
 async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_is_a_duplicate(
-    kit, place, sql, failures
+    kit, memory_broker, sql, failures
 ):
     async def handle(db, credit):
         await done(db.commit())
@@ -283,12 +283,15 @@ async def test_a_handler_that_rolls_back_and_swallows_an_error_fails_unless_it_i
         except Exception:  # noqa: BLE001 - the slip
             await done(db.rollback())
 
-    assert (await consume(kit, place, handle, 2), len(place.dead_letters("in", "bank"))) == ((0, 0), failures)
+    assert (await consume(kit, memory_broker, handle, 2), len(memory_broker.dead_letters("in", "bank"))) == (
+        (0, 0),
+        failures,
+    )
 
 
 @only("sqlite3")
-async def test_a_rollback_in_a_batch_undoes_no_other_message(kit, place):
-    tally = client(kit, place)
+async def test_a_rollback_in_a_batch_undoes_no_other_message(kit, memory_broker):
+    tally = client(kit, memory_broker)
 
     @tally.consumer("in", group="bank", batch=10, concurrency=1)
     def credit(messages, db):
@@ -299,24 +302,24 @@ async def test_a_rollback_in_a_batch_undoes_no_other_message(kit, place):
     for amount in (1, 2, 4):
         tally.publish("in", amount, key="it")
     async with Running(tally, kit):
-        assert await books(kit, place) == (7, 0)
+        assert await books(kit, memory_broker) == (7, 0)
 
 
 @only("sqlite3")
 @pytest.mark.parametrize("on_cursor", [False, True])
-async def test_manual_transactions_of_sqlite3_commit_nothing_by_themselves(kit, place, on_cursor):
+async def test_manual_transactions_of_sqlite3_commit_nothing_by_themselves(kit, memory_broker, on_cursor):
     async def handle(db, credit):
         db.isolation_level = None
         for sql in ("BEGIN", ADD + "1", "ROLLBACK"):
             (db.cursor() if on_cursor else db).execute(sql)
         await credit(2)
 
-    assert await consume(kit, place, handle) == (2, 2)
+    assert await consume(kit, memory_broker, handle) == (2, 2)
 
 
 @only("sqlite3")
-async def test_a_step_that_rolls_its_work_back_is_not_done(kit, place):
-    tally = client(kit, place)
+async def test_a_step_that_rolls_its_work_back_is_not_done(kit, memory_broker):
+    tally = client(kit, memory_broker)
     saga = tally.saga("transfer", [Step("first", group="bank")])
     saga.on_failed(lambda _saga, db: db.execute(ADD + "1"))
 
@@ -328,12 +331,12 @@ async def test_a_step_that_rolls_its_work_back_is_not_done(kit, place):
     async with Running(tally, kit), kit.open() as db:
         with tally.transaction(db) as tx:
             saga.start(tx, {})
-        assert await books(kit, place) == (1, 0)
+        assert await books(kit, memory_broker) == (1, 0)
 
 
 @only("aiosqlite")
-async def test_a_block_does_not_commit_while_a_saga_is_starting_in_another_task(kit, place):
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+async def test_a_block_does_not_commit_while_a_saga_is_starting_in_another_task(kit, memory_broker):
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         saga = tally.saga("transfer", [Step("credits", group="other")])
         with pytest.raises(ConfigurationError, match="not awaited"):  # noqa: PT012
             async with tally.transaction(db) as tx:
@@ -344,7 +347,7 @@ async def test_a_block_does_not_commit_while_a_saga_is_starting_in_another_task(
 
 
 @only("sqlalchemy-session-pysqlite")
-async def test_after_commit_listeners_hear_only_of_the_real_commit(kit, place):
+async def test_after_commit_listeners_hear_only_of_the_real_commit(kit, memory_broker):
     seen = []
     sqlalchemy.event.listen(kit.sessions, "after_commit", lambda _session: seen.append(kit.bank.balance()))
 
@@ -353,12 +356,12 @@ async def test_after_commit_listeners_hear_only_of_the_real_commit(kit, place):
         db.commit()
         db.commit()
 
-    assert (await consume(kit, place, handle), seen) == ((1, 1), [1_001])
+    assert (await consume(kit, memory_broker, handle), seen) == ((1, 1), [1_001])
 
 
 @only("psycopg-async-pool")
-async def test_a_commit_is_guarded_while_the_guard_runs_a_statement_for_another_task(kit, place):
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+async def test_a_commit_is_guarded_while_the_guard_runs_a_statement_for_another_task(kit, memory_broker):
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         with contextlib.suppress(KeyError):
             async with tally.transaction(db):
                 await asyncio.gather(db.execute("SET LOCAL lock_timeout = 900"), db.execute(f"{ADD}1; COMMIT"))
@@ -367,8 +370,8 @@ async def test_a_commit_is_guarded_while_the_guard_runs_a_statement_for_another_
 
 
 @only("psycopg2", "sqlite3")
-async def test_a_cursor_from_before_the_block_is_guarded(kit, place):
-    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db:
+async def test_a_cursor_from_before_the_block_is_guarded(kit, memory_broker):
+    with client(kit, memory_broker) as tally, contextlib.closing(kit.connect()) as db:
         earlier = db.cursor()
         with tally.transaction(db) as tx:
             tx.publish("out", 1)
@@ -377,11 +380,11 @@ async def test_a_cursor_from_before_the_block_is_guarded(kit, place):
             tx.publish("out", 2)
             earlier.execute("ROLLBACK TO mine")
             assert kit.bank.balance() == 1_000
-        assert await books(kit, place) == (1, 1)
+        assert await books(kit, memory_broker) == (1, 1)
 
 
 @only("pymysql")
-async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(kit, place):
+async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(kit, memory_broker):
     kit.bank.ask("CREATE PROCEDURE IF NOT EXISTS finish() COMMIT")
     claimed = []
 
@@ -390,8 +393,8 @@ async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(ki
         kit.run(db, "CALL finish()")
         claimed.append(len(kit.bank.ask("SELECT * FROM tallymq_inbox")))
 
-    assert (await consume(kit, place, handle, 3, group_commit=10), claimed) == ((3, 3), [1, 2, 3])
-    with Tally(place.url, group="bank", checker=kit.where) as tally, kit.connect() as db:
+    assert (await consume(kit, memory_broker, handle, 3, group_commit=10), claimed) == ((3, 3), [1, 2, 3])
+    with Tally(memory_broker.url, group="bank", checker=kit.where) as tally, kit.connect() as db:
         with pytest.raises(ConfigurationError, match="may have committed") as raised, tally.transaction(db) as tx:  # noqa: PT012
             tx.publish("out", 1)
             kit.run(db, "CALL finish()")
@@ -399,9 +402,9 @@ async def test_a_procedure_that_commits_is_reported_and_never_runs_in_a_group(ki
 
 
 @only("pymysql", "sqlalchemy-session-pymysql")
-async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
+async def test_a_batch_that_calls_a_procedure_runs_singly(kit, memory_broker, caplog):
     kit.bank.ask(f"CREATE PROCEDURE IF NOT EXISTS credit(amount int) BEGIN {ADD}amount; COMMIT; END")
-    tally = client(kit, place)
+    tally = client(kit, memory_broker)
 
     @tally.consumer("in", group="bank", batch=10, concurrency=1, retry=Retry(1))
     def credit(messages, db):
@@ -413,12 +416,12 @@ async def test_a_batch_that_calls_a_procedure_runs_singly(kit, place, caplog):
     for amount in ("1", "not a number", "2", "8", "4"):
         tally.publish("in", amount, key="it")
     async with Running(tally, kit):
-        assert await books(kit, place) == (15, 0)
+        assert await books(kit, memory_broker) == (15, 0)
     assert caplog.text.count("by itself, and then failed with KeyError") == 1
 
 
 @only("pymysql", "sqlalchemy-session-pymysql")
-async def test_a_block_reports_a_procedure_that_ends_its_transaction(kit, place, caplog):
+async def test_a_block_reports_a_procedure_that_ends_its_transaction(kit, memory_broker, caplog):
     kit.bank.ask("CREATE PROCEDURE IF NOT EXISTS give_up() ROLLBACK")
 
     def transfer(error):
@@ -428,26 +431,26 @@ async def test_a_block_reports_a_procedure_that_ends_its_transaction(kit, place,
             kit.run(db, "CALL give_up()")
             adapters.raise_if(error)
 
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         with pytest.raises(ConfigurationError, match="stored procedure"):
             transfer(None)
         with pytest.raises(KeyError):
             transfer(KeyError())
-        assert (await books(kit, place), caplog.text.count("may not be undone")) == ((0, 0), 1)
+        assert (await books(kit, memory_broker), caplog.text.count("may not be undone")) == ((0, 0), 1)
 
 
 @only("sqlalchemy-session-pysqlite", "sqlalchemy-session-psycopg2")
-async def test_nothing_commits_by_itself_after_a_rollback_beneath_a_session(kit, place):
+async def test_nothing_commits_by_itself_after_a_rollback_beneath_a_session(kit, memory_broker):
     async def handle(db, credit):
         db.connection().connection.cursor().execute("ROLLBACK")
         await credit(1)
 
-    assert await consume(kit, place, handle) == (0, 0)
+    assert await consume(kit, memory_broker, handle) == (0, 0)
 
 
 @only("sqlalchemy-session-pysqlite", "sqlalchemy-asyncsession-asyncpg")
-async def test_a_first_write_that_begins_no_transaction_is_undone(kit, place):
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+async def test_a_first_write_that_begins_no_transaction_is_undone(kit, memory_broker):
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         with contextlib.suppress(KeyError):
             async with entered(tally.transaction(db)):
                 if kit.is_async:
@@ -461,8 +464,8 @@ async def test_a_first_write_that_begins_no_transaction_is_undone(kit, place):
 
 @only("psycopg", "psycopg2")
 @pytest.mark.parametrize("step", ["autocommit", "VACUUM"])
-async def test_a_drivers_error_for_the_open_transaction_names_the_way_out(kit, place, step):
-    with client(kit, place) as tally, contextlib.closing(kit.connect()) as db:
+async def test_a_drivers_error_for_the_open_transaction_names_the_way_out(kit, memory_broker, step):
+    with client(kit, memory_broker) as tally, contextlib.closing(kit.connect()) as db:
         with pytest.raises(Exception, match="guard=False"), tally.transaction(db):  # noqa: PT012
             db.commit()
             setattr(db, step, True) if step == "autocommit" else kit.run(db, step)
@@ -470,19 +473,19 @@ async def test_a_drivers_error_for_the_open_transaction_names_the_way_out(kit, p
 
 
 @only("psycopg", "psycopg2")
-async def test_threads_that_share_a_connection_may_commit(kit, place):
+async def test_threads_that_share_a_connection_may_commit(kit, memory_broker):
     def credit(_number):
         kit.run(db, ADD + "1")
         db.commit()
 
-    tally, db = client(kit, place), kit.connect()
+    tally, db = client(kit, memory_broker), kit.connect()
     with tally, contextlib.closing(db), tally.transaction(db), ThreadPoolExecutor(4) as threads:
         list(threads.map(credit, range(100)))
     assert kit.bank.balance() == 1_100
 
 
 @only("psycopg")
-async def test_a_handler_that_loses_a_race_for_a_key_runs_again(kit, place):
+async def test_a_handler_that_loses_a_race_for_a_key_runs_again(kit, memory_broker):
     keys = ["free", "second", "first"]
     with kit.bank.connect() as other:
         other.execute("CREATE TABLE IF NOT EXISTS taken (id text PRIMARY KEY); TRUNCATE taken")
@@ -495,12 +498,12 @@ async def test_a_handler_that_loses_a_race_for_a_key_runs_again(kit, place):
         except psycopg.IntegrityError:
             db.rollback()
 
-    assert await consume(kit, place, handle) == (1, 1)
+    assert await consume(kit, memory_broker, handle) == (1, 1)
 
 
 @only("sqlite3", "psycopg", "sqlalchemy-session-pymysql")
-async def test_the_code_of_a_saga_may_commit_and_roll_back(kit, place):
-    tally = client(kit, place)
+async def test_the_code_of_a_saga_may_commit_and_roll_back(kit, memory_broker):
+    tally = client(kit, memory_broker)
     steps = [Step("first", group="bank", compensate="undo"), Step("second", group="bank", compensate="undo")]
     saga = tally.saga("transfer", steps)
 
@@ -516,13 +519,13 @@ async def test_the_code_of_a_saga_may_commit_and_roll_back(kit, place):
     async with Running(tally, kit), kit.open() as db:
         with tally.transaction(db) as tx:
             saga.start(tx, {})
-        assert await books(kit, place) == (1_101, 0)
+        assert await books(kit, memory_broker) == (1_101, 0)
     assert kit.bank.ask("SELECT state FROM tallymq_saga") == [("failed",)]
 
 
 @only("sqlalchemy-asyncsession-aiosqlite")
-async def test_a_bound_session_does_not_commit_without_a_saga_that_was_not_awaited(kit, place):
-    async with Running(client(kit, place), kit) as tally, kit.sessions() as session:
+async def test_a_bound_session_does_not_commit_without_a_saga_that_was_not_awaited(kit, memory_broker):
+    async with Running(client(kit, memory_broker), kit) as tally, kit.sessions() as session:
         saga = tally.saga("transfer", [Step("credits", group="other")])
         await kit.run(session, ADD + "1")
         saga.start(session, {}).close()
@@ -532,9 +535,11 @@ async def test_a_bound_session_does_not_commit_without_a_saga_that_was_not_await
 
 
 @only("sqlite3", "aiosqlite")
-async def test_each_immediate_publish_in_a_transaction_warns_once_unless_it_is_meant(kit, place, caplog, monkeypatch):
+async def test_each_immediate_publish_in_a_transaction_warns_once_unless_it_is_meant(
+    kit, memory_broker, caplog, monkeypatch
+):
     monkeypatch.setattr("tallymq._base.call_sites._logged", set())
-    tally = client(kit, place)
+    tally = client(kit, memory_broker)
 
     async def handle(_message, _db):
         await done(tally.publish("out", 1))
@@ -548,15 +553,15 @@ async def test_each_immediate_publish_in_a_transaction_warns_once_unless_it_is_m
                 with pytest.raises(TypeError, match="immediate"):
                     tally.publish(db, "in", 0, immediate=True)
             await done(tally.publish("in", 0))
-        assert await books(kit, place) == (0, 6)
+        assert await books(kit, memory_broker) == (0, 6)
     warned = [each.args for each in caplog.records if "immediate=True" in each.message]
     assert [(file, topic) for file, _line, topic in warned] == [(__file__, "in"), (__file__, "out")]
 
 
 @pytest.mark.usefixtures("without_collector")
 @only("psycopg2", "pymysql")
-def test_a_block_does_not_keep_a_dropped_connection_open(kit, place):
-    with client(kit, place) as tally:
+def test_a_block_does_not_keep_a_dropped_connection_open(kit, memory_broker):
+    with client(kit, memory_broker) as tally:
         db = kit.connect()
         with tally.transaction(db):
             kit.run(db, "COMMIT")

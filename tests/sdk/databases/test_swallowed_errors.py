@@ -36,8 +36,8 @@ async def run(script, publish, savepoint):
 
 @SCRIPTS
 @only("sqlite3", "sqlalchemy-asyncsession-aiosqlite")
-async def test_in_a_block(kit, place, caplog, script, errors):
-    async with Running(client(kit, place), kit) as tally, kit.open() as db:
+async def test_in_a_block(kit, memory_broker, caplog, script, errors):
+    async with Running(client(kit, memory_broker), kit) as tally, kit.open() as db:
         for _again in range(2):
             async with entered(tally.transaction(db)) as tx:
                 await run(script, tx.publish, tx.savepoint)
@@ -46,8 +46,8 @@ async def test_in_a_block(kit, place, caplog, script, errors):
 
 @SCRIPTS
 @only("sqlalchemy-session-pysqlite")
-async def test_in_a_bound_session(kit, place, caplog, script, errors):
-    async with Running(client(kit, place), kit) as tally:
+async def test_in_a_bound_session(kit, memory_broker, caplog, script, errors):
+    async with Running(client(kit, memory_broker), kit) as tally:
         with kit.sessions() as db:
             await run(script, lambda *message: tally.publish(db, *message), db.begin_nested)
             db.commit()
@@ -55,8 +55,8 @@ async def test_in_a_bound_session(kit, place, caplog, script, errors):
 
 
 @only("aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
-async def test_in_a_group_the_next_message_excuses_nothing(kit, place, caplog):
-    tally = client(kit, place)
+async def test_in_a_group_the_next_message_excuses_nothing(kit, memory_broker, caplog):
+    tally = client(kit, memory_broker)
 
     @tally.consumer("in", group="bank", group_commit=10, concurrency=1)
     async def handle(message, db):
@@ -65,7 +65,7 @@ async def test_in_a_group_the_next_message_excuses_nothing(kit, place, caplog):
     for script in ("fail", "publish"):
         await tally.publish("in", script, key="it")
     async with Running(tally, kit):
-        await place.until_idle()
+        await memory_broker.until_idle()
     assert logged(caplog) == [("ERROR", __file__, "TypeError")]
 
 

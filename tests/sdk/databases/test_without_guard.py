@@ -12,8 +12,8 @@ from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
 kit = kit_fixture(ALL_ADAPTERS)
 
 
-async def test_a_block_reports_its_early_commit_and_follows_savepoints(kit, place):
-    async with Running(client(kit, place, guard=False), kit) as tally, kit.open() as db:
+async def test_a_block_reports_its_early_commit_and_follows_savepoints(kit, memory_broker):
+    async with Running(client(kit, memory_broker, guard=False), kit) as tally, kit.open() as db:
         async with entered(tally.transaction(db)) as tx:
             await done(kit.run(db, ADD + "1"))
             tx.publish("out", 1)
@@ -26,11 +26,11 @@ async def test_a_block_reports_its_early_commit_and_follows_savepoints(kit, plac
                 await done(kit.run(db, ADD + "10"))
                 tx.publish("out", 10)
                 await end(db, "commit")
-        assert (await books(kit, place), raised.value.definite) == ((11, 1), False)
+        assert (await books(kit, memory_broker), raised.value.definite) == ((11, 1), False)
 
 
-async def test_a_handler_that_commits_runs_singly_and_its_later_failure_is_logged(kit, place, caplog):
-    tally = client(kit, place, guard=False)
+async def test_a_handler_that_commits_runs_singly_and_its_later_failure_is_logged(kit, memory_broker, caplog):
+    tally = client(kit, memory_broker, guard=False)
     seen = []
 
     async def handle(message, db):
@@ -45,7 +45,7 @@ async def test_a_handler_that_commits_runs_singly_and_its_later_failure_is_logge
     for amount in (1, 2, 4):
         await done(tally.publish("in", amount, key="it"))
     async with Running(tally, kit):
-        assert (await books(kit, place), seen) == ((7, 5), [1, 3, 7])
+        assert (await books(kit, memory_broker), seen) == ((7, 5), [1, 3, 7])
     assert caplog.text.count("by itself, and then failed with KeyError") == 1
 
 

@@ -14,17 +14,17 @@ pytestmark = pytest.mark.sample(1, rest="long")
 
 
 @pytest.fixture
-def tally(place, path):
-    with Tally(place.url, group="b", checker=f"sqlite:///{path}", inbox=f"sqlite:///{path}") as made:
+def tally(memory_broker, path):
+    with Tally(memory_broker.url, group="b", checker=f"sqlite:///{path}", inbox=f"sqlite:///{path}") as made:
         yield made
 
 
 @pytest.fixture
-def repair(tally, place, path):
+def repair(tally, memory_broker, path):
     def run(**options):
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         found = tally.admin.reconcile("b", "orders", inbox=f"sqlite:///{path}", repair=True, **options)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         return found.repaired
 
     return run
@@ -37,7 +37,7 @@ def reasons(place, topic="orders", group="b"):
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["batch", "saga"])
-def test_a_repair_is_held_and_then_sends_or_skips_as_told(tally, place, path, repair, kind):
+def test_a_repair_is_held_and_then_sends_or_skips_as_told(tally, memory_broker, path, repair, kind):
     saga = tally.saga("pay", [Step("payouts", group="c")], concurrency=1)
     if kind == "batch":
         tally.consumer("orders", group="b", concurrency=1, batch=3)(paying(tally, "payouts"))
@@ -50,13 +50,17 @@ def test_a_repair_is_held_and_then_sends_or_skips_as_told(tally, place, path, re
     restore(path)
     assert (repair(), repair()) == (3, 3)
     tally.admin.redrive_dead_letters("b", "orders")
-    assert (reasons(place), balance(path), len(place.messages("payouts"))) == (["repair held"] * 3, 1_000, 3)
+    assert (reasons(memory_broker), balance(path), len(memory_broker.messages("payouts"))) == (
+        ["repair held"] * 3,
+        1_000,
+        3,
+    )
     tally.admin.redrive_dead_letters("b", "orders", message_id=first)
     assert (repair(skip_held=True), repair()) == (2, 0)
-    assert (reasons(place), balance(path), len(place.messages("payouts"))) == ([], 1_003, 4)
+    assert (reasons(memory_broker), balance(path), len(memory_broker.messages("payouts"))) == ([], 1_003, 4)
 
 
-def test_a_repair_that_failed_for_another_reason_is_still_one_after_a_redrive(tally, place, path, repair):
+def test_a_repair_that_failed_for_another_reason_is_still_one_after_a_redrive(tally, memory_broker, path, repair):
     errors = []
 
     @tally.consumer("orders", group="b", concurrency=1, batch=2)
@@ -70,27 +74,27 @@ def test_a_repair_that_failed_for_another_reason_is_still_one_after_a_redrive(ta
     assert repair() == 0
     restore(path)
     errors.append(Reject("a bug"))
-    assert (repair(), reasons(place)) == (1, ["a bug"])
+    assert (repair(), reasons(memory_broker)) == (1, ["a bug"])
     tally.admin.redrive_dead_letters("b", "orders")
-    assert (reasons(place), len(place.messages("payouts"))) == (["repair held"], 1)
+    assert (reasons(memory_broker), len(memory_broker.messages("payouts"))) == (["repair held"], 1)
 
 
-def test_a_repaired_message_that_is_reapplied_sends_again(tally, place, path, repair):
+def test_a_repaired_message_that_is_reapplied_sends_again(tally, memory_broker, path, repair):
     tally.admin.create_topic("orders", queues=1)
     tally.consumer("orders", group="b", concurrency=1, batch=2)(paying(tally, "payouts"))
     tally.start()
     tally.publish("orders", "")
     assert repair() == 0
     restore(path)
-    place.advance(10)
-    since = utc_time(place.now_ms() - 1_000)
+    memory_broker.advance(10)
+    since = utc_time(memory_broker.now_ms() - 1_000)
     assert repair(skip_held=True) == 1
-    place.advance(1)
+    memory_broker.advance(1)
     tally.admin.reset_group("b", "orders", to=since, reapply=True)
-    assert (reasons(place), balance(path), len(place.messages("payouts"))) == ([], 1_002, 2)
+    assert (reasons(memory_broker), balance(path), len(memory_broker.messages("payouts"))) == ([], 1_002, 2)
 
 
-def test_a_held_command_does_not_count_as_declined(tally, place, path, repair):
+def test_a_held_command_does_not_count_as_declined(tally, memory_broker, path, repair):
     saga = tally.saga("order", [Step("orders", group="b")], concurrency=1)
     tally.consumer("starts", group="b", concurrency=1)(lambda _message, db: saga.start(db, ""))
     tally.consumer("orders", group="b", concurrency=1, batch=2)(paying(tally, "payouts"))
@@ -98,12 +102,14 @@ def test_a_held_command_does_not_count_as_declined(tally, place, path, repair):
     tally.publish("starts", "")
     assert repair() == 0
     restore(path)
-    assert (repair(), reasons(place), repair(skip_held=True), balance(path)) == (1, ["repair held"], 1, 1_001)
+    assert (repair(), reasons(memory_broker), repair(skip_held=True), balance(path)) == (1, ["repair held"], 1, 1_001)
 
 
 @pytest.mark.usefixtures("no_waiting")
 @pytest.mark.parametrize("reason", ["inbox pruned", "repair held"])
-def test_the_next_consumer_stops_a_second_copy_if_it_has_pruned_or_lost_the_first(tally, place, path, repair, reason):
+def test_the_next_consumer_stops_a_second_copy_if_it_has_pruned_or_lost_the_first(
+    tally, memory_broker, path, repair, reason
+):
     tally.admin.create_topic("payouts", queues=1)
     tally.consumer("orders", group="b", concurrency=1)(lambda _message, db: tally.publish(db, "payouts", ""))
     tally.consumer("payouts", group="c", concurrency=1, batch=2)(paying(tally, "receipts"))
@@ -112,21 +118,21 @@ def test_the_next_consumer_stops_a_second_copy_if_it_has_pruned_or_lost_the_firs
     assert repair() == 0
     restore(path)
     if reason == "inbox pruned":
-        restore(path, f"INSERT INTO tallymq_pruned VALUES ('c', 'payouts', 0, {place.now_ms() + 1}, 0)")
-        place.advance(1)
-    assert (repair(), reasons(place, "payouts", "c"), balance(path)) == (1, [reason], 1_000)
+        restore(path, f"INSERT INTO tallymq_pruned VALUES ('c', 'payouts', 0, {memory_broker.now_ms() + 1}, 0)")
+        memory_broker.advance(1)
+    assert (repair(), reasons(memory_broker, "payouts", "c"), balance(path)) == (1, [reason], 1_000)
     tally.admin.redrive_dead_letters("c", "payouts", reason=reason)
-    assert (reasons(place, "payouts", "c"), balance(path)) == ([], 1_001)
+    assert (reasons(memory_broker, "payouts", "c"), balance(path)) == ([], 1_001)
 
 
 @pytest.mark.long
-def test_the_commands_hold_and_skip_on_a_server(cluster, topic, path, bare):
+def test_the_commands_hold_and_skip_on_a_server(cluster, topic, path, bare_cli):
     url = f"sqlite:///{path}"
     cluster.create_topic(payouts := topic + "-payouts")
 
     def run(*words):
         wait_for("the consumer", lambda: not tally.admin.describe_group(topic).lag)
-        return bare(*words, topic, topic, "--server", cluster.url, "-o", "json").data
+        return bare_cli(*words, topic, topic, "--server", cluster.url, "-o", "json").data
 
     with Tally(cluster.url, group=topic, checker=url, inbox=url) as tally:
         tally.consumer(topic, group=topic, batch=2)(paying(tally, payouts))

@@ -48,33 +48,33 @@ def receiver(place, url):
         ),
     ],
 )
-def test_messages_wait_while_a_horizon_may_be_hidden(postgres, place, url, role, caplog, hide, show):
+def test_messages_wait_while_a_horizon_may_be_hidden(postgres, memory_broker, url, role, caplog, hide, show):
     ask(postgres, hide.format(role))
-    with receiver(place, url) as tally:
+    with receiver(memory_broker, url) as tally:
         tally.start()
         tally.publish("t", "nothing was ever pruned")
         wait_for("the credit", lambda: postgres_bank(postgres).balance() == 1_001)
         ask(postgres, HORIZON)
         tally.publish("t", "from before the horizon")
         wait_for("the warning", lambda: "may have been applied before, and wait" in caplog.text)
-        with pytest.raises(ConfigurationError, match="tallymq_pruned"), receiver(place, url) as second:
+        with pytest.raises(ConfigurationError, match="tallymq_pruned"), receiver(memory_broker, url) as second:
             second.start()
         with pytest.raises(ConfigurationError, match="tallymq_pruned"):
             tally.admin.reconcile("g", "t", inbox=url)
         ask(postgres, show.format(role))
-        (letter,) = wait_for("the dead letter", lambda: place.dead_letters("t", "g"))
+        (letter,) = wait_for("the dead letter", lambda: memory_broker.dead_letters("t", "g"))
     assert (letter.reason.partition(":")[0], postgres_bank(postgres).balance()) == ("inbox pruned", 1_001)
 
 
 @pytest.mark.needs_mariadb
 @pytest.mark.usefixtures("no_waiting")
-def test_a_mysql_user_needs_the_grant_only_once_the_inbox_is_pruned(mariadb, place, role, caplog):
+def test_a_mysql_user_needs_the_grant_only_once_the_inbox_is_pruned(mariadb, memory_broker, role, caplog):
     (bank := mariadb_bank(mariadb)).prepare()
     ask(mariadb, f"CREATE USER {role}@localhost")
     ask(mariadb, f"GRANT ALL ON tallymq_inbox TO {role}@localhost")
     limited = bank.url().replace("root@", f"{role}@")
     ask(mariadb, f"GRANT ALL ON account TO {role}@localhost")
-    with receiver(place, limited) as tally:
+    with receiver(memory_broker, limited) as tally:
         tally.start()
         tally.publish("t", "new")
         wait_for("the credit", lambda: bank.balance() == 1_001)
@@ -84,14 +84,14 @@ def test_a_mysql_user_needs_the_grant_only_once_the_inbox_is_pruned(mariadb, pla
         assert bank.balance() == 1_001
     assert "Grant SELECT on tallymq_pruned" in caplog.text
     ask(mariadb, "DROP TABLE tallymq_pruned")
-    with receiver(place, bank.url()) as tally:
+    with receiver(memory_broker, bank.url()) as tally:
         tally.start()
 
 
 @pytest.mark.needs_postgres
-def test_reconcile_and_prune_refuse_a_policy_until_the_role_is_told_to_trust_it(postgres, place, url, role):
+def test_reconcile_and_prune_refuse_a_policy_until_the_role_is_told_to_trust_it(postgres, memory_broker, url, role):
     ask(postgres, FILTER.format("tallymq_inbox", "topic") + ";" + FILTER.format("account", "id"))
-    with receiver(place, url) as tally:
+    with receiver(memory_broker, url) as tally:
         tally.start()
         tally.publish("t", 1, key="it")
         wait_for("the credit", lambda: postgres_bank(postgres).balance() == 1_001)

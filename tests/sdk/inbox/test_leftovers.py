@@ -27,9 +27,9 @@ def insert(db, table, rows):
 
 
 @every_dialect
-def test_a_sender_keeps_the_rows_that_a_check_or_an_operator_may_need(db, cluster, topic, bare):
+def test_a_sender_keeps_the_rows_that_a_check_or_an_operator_may_need(db, cluster, topic, bare_cli):
     def prune(*words):
-        done = bare("--server", cluster.addresses, "inbox", "prune", db.url, "--keep", "30d", "-o", "json", *words)
+        done = bare_cli("--server", cluster.addresses, "inbox", "prune", db.url, "--keep", "30d", "-o", "json", *words)
         return {each["rows"]: each for each in json.loads(done.out)}
 
     with cluster.nodes[0].channel() as channel:
@@ -51,10 +51,10 @@ def test_a_sender_keeps_the_rows_that_a_check_or_an_operator_may_need(db, cluste
 
 
 @every_dialect
-def test_idle_key_locks_become_a_watermark(db, place):
+def test_idle_key_locks_become_a_watermark(db, memory_broker):
     rows = [("g", "t", f"{number:016x}", 0, number, ago(8)) for number in range(600)]
     insert(db, "tallymq_turn", [*rows, ("g", "t", "f" * 16, 0, 700, ago(6)), ("h", "t", "e" * 16, 0, 800, ago(8))])
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.admin.create_group("g")
         for dry_run in (True, False):
             assert tally.admin.prune_tables(db.url, keep="1m", group="g", dry_run=dry_run)[0].deleted == 600

@@ -294,7 +294,9 @@ def on(server, *names):
         *on("mariadb", "pymysql", "aiomysql-pool"),
     ],
 )
-async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp_path, monkeypatch, server, name):
+async def test_a_client_prunes_by_itself_with_every_database(
+    request, memory_broker, tmp_path, monkeypatch, server, name
+):
     monkeypatch.setattr(upkeep, "PASS_MS_MIN", 50)
     make = {"postgres": adapters.postgres_bank, "mariadb": adapters.mariadb_bank}.get(server, adapters.sqlite_bank)
     bank = make(request.getfixturevalue(server) if server else tmp_path / "b.db")
@@ -305,7 +307,7 @@ async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp
     async def credit(message, db):
         await kit.run(db, adapters.ADD + "1")
 
-    async with AsyncTally(place.url, inbox=inbox, inbox_keep="1ms") as tally:
+    async with AsyncTally(memory_broker.url, inbox=inbox, inbox_keep="1ms") as tally:
         handler = credit if kit.is_async else lambda message, db: kit.run(db, adapters.ADD + "1")
         tally.consumer("transfers", group="bank-b")(handler)
         await tally.publish("transfers", 1)
@@ -316,7 +318,7 @@ async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp
         found = await tally.admin.reconcile("bank-b", "transfers", inbox=inbox)
         assert (found.lost, [each.reason for each in found.unchecked]) == (0, ["pruned"])
         await tally.admin.reset_group("bank-b", "transfers", to="earliest")
-        await until(lambda: place.dead_letters("transfers", "bank-b"))
+        await until(lambda: memory_broker.dead_letters("transfers", "bank-b"))
     await kit.close()
     assert bank.balance() == 1_001
     with closing(bank.connect()) as connection:
@@ -326,33 +328,33 @@ async def test_a_client_prunes_by_itself_with_every_database(request, place, tmp
 
 @pytest.mark.long
 @pytest.mark.needs_postgres
-def test_a_role_with_few_rights_skips_duplicates_and_never_takes_pruned_rows_for_lost(postgres, place, caplog):
+def test_a_role_with_few_rights_skips_duplicates_and_never_takes_pruned_rows_for_lost(postgres, memory_broker, caplog):
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
     url = bank.url().replace("bank@", "clerk@")
-    with closing(postgres.connect()) as server, Tally(place.url, inbox=url) as tally:
+    with closing(postgres.connect()) as server, Tally(memory_broker.url, inbox=url) as tally:
         server.execute("CREATE ROLE clerk LOGIN")
         server.execute("GRANT SELECT, INSERT ON tallymq_inbox TO clerk")
         tally.consumer("transfers", group="bank-b", concurrency=1)(lambda message, db: None)
         tally.publish("transfers", 1)
         tally.start()
-        place.wait_until_idle(60)
+        memory_broker.wait_until_idle(60)
         server.execute("UPDATE tallymq_inbox SET created_ms = 1")
         tally.admin.reset_group("bank-b", "transfers", to="earliest")
-        place.wait_until_idle(60)
-        assert ("grant UPDATE" in caplog.text, place.dead_letters("transfers", "bank-b")) == (True, [])
+        memory_broker.wait_until_idle(60)
+        assert ("grant UPDATE" in caplog.text, memory_broker.dead_letters("transfers", "bank-b")) == (True, [])
         server.execute("INSERT INTO tallymq_pruned VALUES ('bank-b', 'transfers', 0, 1, 0)")
         with pytest.raises(ConfigurationError, match="may not read tallymq_pruned"):
             tally.admin.reconcile("bank-b", "transfers", inbox=url, repair=True)
 
 
 @on_a_node
-def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare):
+def test_the_command_prunes_and_hides_the_password(receiver, cluster, bare_cli):
     receiver.create().send(1, 2)
     receiver.consume()
 
     def prune(*words):
-        return bare("--server", cluster.url.removeprefix("tally://"), "inbox", "prune", "--keep", "1ms", *words)
+        return bare_cli("--server", cluster.url.removeprefix("tally://"), "inbox", "prune", "--keep", "1ms", *words)
 
     wait_for("old rows", lambda: json.loads(prune(receiver.inbox, "--dry-run", "-o", "json").out)[0]["deleted"] == 2)
     assert len(receiver.rows()) == 2

@@ -272,13 +272,13 @@ def test_the_progress_bar_is_drawn_only_on_a_terminal_and_is_erased(receiver, is
 
 @pytest.mark.long
 @on_a_node
-def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare):
+def test_the_command_reports_for_people_and_for_cron(receiver, cluster, bare_cli):
     ids = receiver.create().send(1, 2, 3)
     receiver.consume()
 
     def reconcile(*words, group=receiver.name):
         server = cluster.url.removeprefix("tally://")
-        return bare("--server", server, "reconcile", group, receiver.name, "--inbox", receiver.inbox, *words)
+        return bare_cli("--server", server, "reconcile", group, receiver.name, "--inbox", receiver.inbox, *words)
 
     clean = reconcile("-o", "json")
     assert (clean.code, json.loads(clean.out)["differences"]) == (0, [])

@@ -24,10 +24,10 @@ pytestmark = pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("name", SQLITE_ADAPTERS)
 @pytest.mark.sample(2, rest="long")
 async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
-    request, tmp_path, place, path, caplog, name, mode, group_commit
+    request, tmp_path, memory_broker, path, caplog, name, mode, group_commit
 ):
     kit = await adapters.make(name, bank_of(request, tmp_path, name))
-    tally = kit.client(place.url, group="b", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
+    tally = kit.client(memory_broker.url, group="b", checker=kit.where, inbox=kit.sessions or kit.where, mode=mode)
 
     async def charge(_message, db):
         for body in ("the same", secrets.token_hex()):
@@ -36,12 +36,12 @@ async def test_a_repair_pays_nothing_twice_but_a_reapplied_message_is_new(
             tx.publish("payouts", "the same")
 
     async def paid(published):
-        await until(lambda: len(place.messages("payouts")) == published)
-        await place.until_idle(WAIT_S)
+        await until(lambda: len(memory_broker.messages("payouts")) == published)
+        await memory_broker.until_idle(WAIT_S)
         return balance(path) - 1_000
 
     tally.consumer("orders", group="b", concurrency=1, group_commit=group_commit)(kit.as_handler(charge))
-    with Tally(place.url, inbox=f"sqlite:///{path}") as payer:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as payer:
         payer.consumer("payouts", group="c", concurrency=1)(lambda _message, db: db.execute(f"{ADD}1"))
         payer.start()
         first, *_ = [payer.publish("orders", "the same").id for _ in range(3)]

@@ -283,9 +283,9 @@ def test_the_databases_add_their_rows(receiver, shop, server, request):
 
 @on_a_node
 @pytest.mark.long
-def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop, bare):
+def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop, bare_cli):
     def run(*words):
-        return bare("--server", receiver.url.removeprefix("tally://"), *words)
+        return bare_cli("--server", receiver.url.removeprefix("tally://"), *words)
 
     def timeline():
         return {each.by: each.kind for each in receiver.admin.describe_transaction(half.id).events[-3:]}
@@ -310,9 +310,9 @@ def test_the_commands_and_the_timeline_agree_and_the_advice_runs(receiver, shop,
 
 @on_a_node
 @pytest.mark.long
-def test_the_lookups_lead_to_the_trace_and_find_keeps_to_its_queue(receiver, bare):
+def test_the_lookups_lead_to_the_trace_and_find_keeps_to_its_queue(receiver, bare_cli):
     def run(*words):
-        return bare("--server", receiver.url.removeprefix("tally://"), *words)
+        return bare_cli("--server", receiver.url.removeprefix("tally://"), *words)
 
     (sent,), (delayed,) = receiver.create(2).send(1), receiver.send(1, delay=timedelta(hours=1))
     find = "message", "find", receiver.name, "--key", "k1"

@@ -26,8 +26,8 @@ WAIT_S = 60.0
 
 
 @pytest.fixture
-def tally(place: Broker, lilei: Path) -> Iterator[Tally]:
-    with Tally(place.url, group="bank-a", checker=f"sqlite:///{lilei}") as made:
+def tally(memory_broker: Broker, lilei: Path) -> Iterator[Tally]:
+    with Tally(memory_broker.url, group="bank-a", checker=f"sqlite:///{lilei}") as made:
         yield made
 
 
@@ -46,7 +46,7 @@ def bodies(place: Broker, topic: str = "transfers") -> list[str]:
     [("prepared", 1_000, "rolled back", []), ("database_commit", 900, "committed", ["100"])],
 )
 def test_a_crash_is_settled_by_the_check_and_by_nothing_else(
-    place: Broker,
+    memory_broker: Broker,
     tally: Tally,
     connection: sqlite3.Connection,
     lilei: Path,
@@ -55,49 +55,53 @@ def test_a_crash_is_settled_by_the_check_and_by_nothing_else(
     state: str,
     stored: list[str],
 ) -> None:
-    place.stop_clock()
-    place.crash_after(step)
+    memory_broker.stop_clock()
+    memory_broker.crash_after(step)
     with pytest.raises(SimulatedCrash):
         transfer(tally, connection)
-    place.wait_until_idle(WAIT_S)
+    memory_broker.wait_until_idle(WAIT_S)
     assert balance(lilei) == left
-    assert [each.state for each in place.transactions()] == ["in doubt"]
-    place.advance(5.0)
-    place.wait_until_idle(WAIT_S)
-    assert len(place.in_doubt()) == 1, "asked before check_after_s"
-    place.advance(1.1)
-    place.wait_until_idle(WAIT_S)
-    assert [(each.state, each.decided_by, each.checks) for each in place.transactions()] == [(state, "check", 1)]
-    assert bodies(place) == stored
+    assert [each.state for each in memory_broker.transactions()] == ["in doubt"]
+    memory_broker.advance(5.0)
+    memory_broker.wait_until_idle(WAIT_S)
+    assert len(memory_broker.in_doubt()) == 1, "asked before check_after_s"
+    memory_broker.advance(1.1)
+    memory_broker.wait_until_idle(WAIT_S)
+    assert [(each.state, each.decided_by, each.checks) for each in memory_broker.transactions()] == [
+        (state, "check", 1)
+    ]
+    assert bodies(memory_broker) == stored
 
 
-def test_an_injected_fault_fires_once(place: Broker, tally: Tally, connection: sqlite3.Connection, lilei: Path) -> None:
-    place.crash_after("prepared", times=2)
+def test_an_injected_fault_fires_once(
+    memory_broker: Broker, tally: Tally, connection: sqlite3.Connection, lilei: Path
+) -> None:
+    memory_broker.crash_after("prepared", times=2)
     for _ in range(2):
         with pytest.raises(SimulatedCrash):
             transfer(tally, connection)
     transfer(tally, connection)
-    place.wait_until_idle(WAIT_S)
-    assert (balance(lilei), bodies(place)) == (900, ["100"])
+    memory_broker.wait_until_idle(WAIT_S)
+    assert (balance(lilei), bodies(memory_broker)) == (900, ["100"])
 
 
 @pytest.mark.long
-def test_one_advance_checks_more_transactions_than_a_session_takes_at_once(place, tally, connection):
-    place.stop_clock()
+def test_one_advance_checks_more_transactions_than_a_session_takes_at_once(memory_broker, tally, connection):
+    memory_broker.stop_clock()
     for _ in range(BUDGET + 2):
-        place.crash_after("database_commit")
+        memory_broker.crash_after("database_commit")
         with pytest.raises(SimulatedCrash):
             transfer(tally, connection)
-    place.wait_until_idle(WAIT_S)
-    place.advance(60)
-    place.wait_until_idle(WAIT_S)
-    assert (len(bodies(place)), place.in_doubt()) == (BUDGET + 2, [])
+    memory_broker.wait_until_idle(WAIT_S)
+    memory_broker.advance(60)
+    memory_broker.wait_until_idle(WAIT_S)
+    assert (len(bodies(memory_broker)), memory_broker.in_doubt()) == (BUDGET + 2, [])
 
 
 def test_exception_handlers_do_not_catch_an_injected_crash(
-    place: Broker, tally: Tally, connection: sqlite3.Connection
+    memory_broker: Broker, tally: Tally, connection: sqlite3.Connection
 ) -> None:
-    place.crash_after("database_commit")
+    memory_broker.crash_after("database_commit")
     seen: list[Exception] = []
 
     def careful() -> None:
@@ -112,12 +116,14 @@ def test_exception_handlers_do_not_catch_an_injected_crash(
 
 
 @pytest.mark.parametrize(("step", "left", "stored"), [("prepared", 1_000, []), ("database_commit", 900, ["100"])])
-def test_a_crash_within_a_sessions_commit(place: Broker, lilei: Path, step: str, left: int, stored: list[str]) -> None:
+def test_a_crash_within_a_sessions_commit(
+    memory_broker: Broker, lilei: Path, step: str, left: int, stored: list[str]
+) -> None:
     engine = create_engine(f"sqlite:///{lilei}")
     maker = sessionmaker(engine, class_=type("Bound", (Session,), {}))
-    with Tally(place.url, group="bank-a", checker=engine) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=engine) as tally:
         tally.bind(maker)
-        place.crash_after(step)
+        memory_broker.crash_after(step)
 
         def transfer_in_session() -> None:
             with maker.begin() as session:
@@ -126,21 +132,21 @@ def test_a_crash_within_a_sessions_commit(place: Broker, lilei: Path, step: str,
 
         with pytest.raises(SimulatedCrash):
             transfer_in_session()
-        place.advance(6.1)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.advance(6.1)
+        memory_broker.wait_until_idle(WAIT_S)
     engine.dispose()
-    assert (balance(lilei), bodies(place), place.in_doubt()) == (left, stored, [])
+    assert (balance(lilei), bodies(memory_broker), memory_broker.in_doubt()) == (left, stored, [])
 
 
 @pytest.mark.parametrize(("step", "left", "stored"), [("prepared", 1_000, []), ("database_commit", 900, ["100"])])
 async def test_a_crash_within_an_async_sessions_commit(
-    place: Broker, lilei: Path, step: str, left: int, stored: list[str]
+    memory_broker: Broker, lilei: Path, step: str, left: int, stored: list[str]
 ) -> None:
     engine = create_async_engine(f"sqlite+aiosqlite:///{lilei}")
     maker = async_sessionmaker(engine, class_=AsyncSession)
-    async with AsyncTally(place.url, group="bank-a", checker=engine) as tally:
+    async with AsyncTally(memory_broker.url, group="bank-a", checker=engine) as tally:
         tally.bind(maker)
-        place.crash_after(step)
+        memory_broker.crash_after(step)
 
         async def transfer_in_session() -> None:
             async with maker.begin() as session:
@@ -149,83 +155,83 @@ async def test_a_crash_within_an_async_sessions_commit(
 
         with pytest.raises(SimulatedCrash):
             await transfer_in_session()
-        place.advance(6.1)
-        await place.until_idle(WAIT_S)
+        memory_broker.advance(6.1)
+        await memory_broker.until_idle(WAIT_S)
     await engine.dispose()
-    assert (balance(lilei), bodies(place), place.in_doubt()) == (left, stored, [])
+    assert (balance(lilei), bodies(memory_broker), memory_broker.in_doubt()) == (left, stored, [])
 
 
-def test_a_crash_after_a_manual_prepare_is_left_to_the_users_check(place: Broker) -> None:
-    with Tally(place.url, group="shop") as tally:
+def test_a_crash_after_a_manual_prepare_is_left_to_the_users_check(memory_broker: Broker) -> None:
+    with Tally(memory_broker.url, group="shop") as tally:
 
         @tally.check("orders")
         def check(half: HalfMessage) -> Decision:
             return Decision.COMMIT
 
         tally.start()
-        place.crash_after("prepared")
+        memory_broker.crash_after("prepared")
         # The exception and its references are kept on purpose: they must not keep the half open.
         with pytest.raises(SimulatedCrash) as crash:
             tally.prepare("orders", "one")
         gc.collect()
-        place.advance(6.1)
-        place.wait_until_idle(WAIT_S)
-        assert (bodies(place, "orders"), str(crash.value) != "") == (["one"], True)
+        memory_broker.advance(6.1)
+        memory_broker.wait_until_idle(WAIT_S)
+        assert (bodies(memory_broker, "orders"), str(crash.value) != "") == (["one"], True)
 
 
 @pytest.mark.parametrize("kind", ["prepare", "commit"])
 def test_a_lost_reply_within_a_transaction_changes_nothing(
-    place: Broker, tally: Tally, connection: sqlite3.Connection, lilei: Path, kind: str
+    memory_broker: Broker, tally: Tally, connection: sqlite3.Connection, lilei: Path, kind: str
 ) -> None:
-    place.lose_reply(kind)
+    memory_broker.lose_reply(kind)
     transfer(tally, connection)
-    place.wait_until_idle(WAIT_S)
-    assert (balance(lilei), bodies(place)) == (900, ["100"])
-    assert [(each.state, each.decided_by) for each in place.transactions()] == [("committed", "call")]
+    memory_broker.wait_until_idle(WAIT_S)
+    assert (balance(lilei), bodies(memory_broker)) == (900, ["100"])
+    assert [(each.state, each.decided_by) for each in memory_broker.transactions()] == [("committed", "call")]
 
 
-def test_a_lost_reply_to_a_publish_is_asked_for_again_and_stored_once(place: Broker, tally: Tally) -> None:
-    place.lose_reply("publish")
+def test_a_lost_reply_to_a_publish_is_asked_for_again_and_stored_once(memory_broker: Broker, tally: Tally) -> None:
+    memory_broker.lose_reply("publish")
     receipt = tally.publish("transfers", "100")
-    assert [message.id for message in place.messages("transfers")] == [receipt.id]
+    assert [message.id for message in memory_broker.messages("transfers")] == [receipt.id]
 
 
-def test_replies_lost_forever_leave_the_outcome_unknown(place: Broker, tally: Tally) -> None:
-    place.lose_reply("publish", times=1_000)
+def test_replies_lost_forever_leave_the_outcome_unknown(memory_broker: Broker, tally: Tally) -> None:
+    memory_broker.lose_reply("publish", times=1_000)
     with pytest.raises(OutcomeUnknown):
         tally.publish("transfers", "100", timeout_s=0.5)
-    assert bodies(place) == ["100"]
+    assert bodies(memory_broker) == ["100"]
 
 
-def test_a_lost_reply_to_a_rollback_manually(place: Broker) -> None:
-    with Tally(place.url, group="shop") as tally:
+def test_a_lost_reply_to_a_rollback_manually(memory_broker: Broker) -> None:
+    with Tally(memory_broker.url, group="shop") as tally:
         half = tally.prepare("orders", "one")
-        place.lose_reply("rollback")
+        memory_broker.lose_reply("rollback")
         half.rollback()
-    assert [(each.state, each.decided_by) for each in place.transactions()] == [("rolled back", "call")]
+    assert [(each.state, each.decided_by) for each in memory_broker.transactions()] == [("rolled back", "call")]
 
 
-def test_delivered_twice_and_done_once_with_an_inbox(place: Broker, bank: Bank) -> None:
+def test_delivered_twice_and_done_once_with_an_inbox(memory_broker: Broker, bank: Bank) -> None:
     path = bank("hanmeimei")
     plain: list[int] = []
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer("transfers", group="plain")
         def note(message: Message) -> None:
             plain.append(message.attempt)
 
         tally.start()
-        place.deliver_twice()
+        memory_broker.deliver_twice()
         tally.publish("transfers", 100)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         assert plain == [1, 2]
 
         @tally.consumer("transfers", group="bank-b")
         def credit(message: Message, db: sqlite3.Connection) -> None:
             db.execute("UPDATE account SET balance = balance + ?", [message.json()])
 
-        place.deliver_twice()
+        memory_broker.deliver_twice()
         tally.start()
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert balance(path) == 1_100
     assert ask(path, "SELECT count(*) FROM tallymq_inbox") == [(1,)]

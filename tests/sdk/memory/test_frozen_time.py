@@ -47,24 +47,29 @@ def test_messages_flow_and_delays_hold_at_every_date(path, first, mode):
         assert balance(path) == 1_000 + 2 * len(DATES)
 
 
-def test_a_tick_of_frozen_time_moves_the_broker(place):
-    with Tally(place.url) as tally, freeze_time("2020-01-01") as frozen:
+def test_a_tick_of_frozen_time_moves_the_broker(memory_broker):
+    with Tally(memory_broker.url) as tally, freeze_time("2020-01-01") as frozen:
         tally.publish("reminders", "later", delay=HOUR)
-        assert place.messages("reminders") == []
+        assert memory_broker.messages("reminders") == []
         frozen.tick(2 * HOUR)
-        place.advance(0)
-        assert len(place.messages("reminders")) == 1
+        memory_broker.advance(0)
+        assert len(memory_broker.messages("reminders")) == 1
 
 
-def test_a_timeout_runs_out_in_frozen_time(place):
-    with Tally(place.url) as tally, freeze_time("2020-01-01"), place.unreachable(), pytest.raises(Unavailable):
+def test_a_timeout_runs_out_in_frozen_time(memory_broker):
+    with (
+        Tally(memory_broker.url) as tally,
+        freeze_time("2020-01-01"),
+        memory_broker.unreachable(),
+        pytest.raises(Unavailable),
+    ):
         tally.publish("orders", 1, timeout_s=0.1)
 
 
 @pytest.mark.parametrize("real_asyncio", [False, True])
-async def test_an_async_client_publishes_at_every_date(place, real_asyncio):
-    async with AsyncTally(place.url) as tally:
+async def test_an_async_client_publishes_at_every_date(memory_broker, real_asyncio):
+    async with AsyncTally(memory_broker.url) as tally:
         for date in DATES:
             with at(date, real_asyncio=real_asyncio):
                 await tally.publish("orders", 1)
-    assert len(place.messages("orders")) == len(DATES)
+    assert len(memory_broker.messages("orders")) == len(DATES)

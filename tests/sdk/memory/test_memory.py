@@ -37,7 +37,7 @@ def bodies(place: Broker, topic: str = "transfers") -> list[str]:
 
 @pytest.mark.parametrize("comes", ["before its first credit", "while it is asked"])
 def test_the_broker_is_not_idle_while_a_consumer_with_work_starts(
-    place: Broker, monkeypatch: pytest.MonkeyPatch, comes: str
+    memory_broker: Broker, monkeypatch: pytest.MonkeyPatch, comes: str
 ) -> None:
     begun, go, is_settled, grant = threading.Event(), threading.Event(), MemoryChannels.is_settled, Credit.grant
 
@@ -51,7 +51,7 @@ def test_the_broker_is_not_idle_while_a_consumer_with_work_starts(
         begun.wait()
         return is_settled(self)
 
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.publish("transfers", "one")
 
         @tally.consumer("transfers", group="bank-b")
@@ -65,63 +65,68 @@ def test_the_broker_is_not_idle_while_a_consumer_with_work_starts(
             monkeypatch.setattr(Credit, "grant", grant_late)
             tally.start()
             begun.wait()
-        is_idle = place._core.is_idle()
+        is_idle = memory_broker._core.is_idle()
         go.set()
         assert not is_idle
 
 
 @pytest.mark.usefixtures("without_collector")
 @pytest.mark.parametrize("kind", [Tally, AsyncTally])
-async def test_a_half_message_that_is_dropped_after_a_failed_commit_is_checked(place: Broker, kind: type) -> None:
+async def test_a_half_message_that_is_dropped_after_a_failed_commit_is_checked(
+    memory_broker: Broker, kind: type
+) -> None:
     async def send() -> None:
         half = await done(tally.prepare("transfers", "dropped"))
-        with place.unreachable(), contextlib.suppress(TallyError):
+        with memory_broker.unreachable(), contextlib.suppress(TallyError):
             await done(half.commit(timeout_s=0.1))
 
-    async with entered(kind(place.url, group="shop")) as tally:
+    async with entered(kind(memory_broker.url, group="shop")) as tally:
         tally.check("transfers")(lambda _half: Decision.COMMIT)
         await done(tally.start())
         await send()
-        await place.until_idle(WAIT_S)
-        place.advance(30)
-        await place.until_idle(WAIT_S)
-        assert [(each.state, each.decided_by) for each in place.transactions()] == [("committed", "check")]
+        await memory_broker.until_idle(WAIT_S)
+        memory_broker.advance(30)
+        await memory_broker.until_idle(WAIT_S)
+        assert [(each.state, each.decided_by) for each in memory_broker.transactions()] == [("committed", "check")]
 
 
-def test_a_new_producer_gets_only_unanswered_checks(place: Broker, lilei: Path) -> None:
-    place.stop_clock()
+def test_a_new_producer_gets_only_unanswered_checks(memory_broker: Broker, lilei: Path) -> None:
+    memory_broker.stop_clock()
     for text, check_after_s in (("old", 6), ("new", 1_206)):
-        with Tally(place.url, group="bank-a", check_after_s=check_after_s, shutdown_timeout_s=0) as gone:
+        with Tally(memory_broker.url, group="bank-a", check_after_s=check_after_s, shutdown_timeout_s=0) as gone:
             gone.prepare("transfers", text)
     for _ in range(3):
-        place.advance(400)
+        memory_broker.advance(400)
     # Any producer may be asked by now, but the check is not due yet.
-    place.advance(4)
-    assert [(each.state, each.checks > 0) for each in place.transactions()] == [("in doubt", True), ("in doubt", False)]
-    with Tally(place.url, group="bank-a", checker=f"sqlite:///{lilei}") as tally:
+    memory_broker.advance(4)
+    assert [(each.state, each.checks > 0) for each in memory_broker.transactions()] == [
+        ("in doubt", True),
+        ("in doubt", False),
+    ]
+    with Tally(memory_broker.url, group="bank-a", checker=f"sqlite:///{lilei}") as tally:
         tally.start()
-        place.wait_until_idle(WAIT_S)
-        assert [each.state for each in place.transactions()] == ["rolled back", "in doubt"]
-        place.advance(7)
-        place.wait_until_idle(WAIT_S)
-        assert place.in_doubt() == []
+        memory_broker.wait_until_idle(WAIT_S)
+        assert [each.state for each in memory_broker.transactions()] == ["rolled back", "in doubt"]
+        memory_broker.advance(7)
+        memory_broker.wait_until_idle(WAIT_S)
+        assert memory_broker.in_doubt() == []
 
 
-async def test_a_stopped_clock_moves_only_when_it_is_advanced(place: Broker) -> None:
-    place.stop_clock()
-    async with AsyncTally(place.url) as tally:
+async def test_a_stopped_clock_moves_only_when_it_is_advanced(memory_broker: Broker) -> None:
+    memory_broker.stop_clock()
+    async with AsyncTally(memory_broker.url) as tally:
         await tally.publish("transfers", "soon", delay=timedelta(milliseconds=1))
         started = time.monotonic()
         await until(lambda: time.monotonic() > started + 0.05)
-        await place.until_idle(WAIT_S)
-        assert place.messages("transfers") == []
-        place.advance(1)
-        assert [message.text() for message in place.messages("transfers")] == ["soon"]
+        await memory_broker.until_idle(WAIT_S)
+        assert memory_broker.messages("transfers") == []
+        memory_broker.advance(1)
+        assert [message.text() for message in memory_broker.messages("transfers")] == ["soon"]
 
 
-def test_advancing_the_clock_delivers_delayed_messages_and_retries(place: Broker) -> None:
+def test_advancing_the_clock_delivers_delayed_messages_and_retries(memory_broker: Broker) -> None:
     got: list[tuple[str, int]] = []
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
 
         @tally.consumer("reminders", group="mailer", retry=Retry(3, "10m"))
         def send(message: Message) -> None:
@@ -131,25 +136,25 @@ def test_advancing_the_clock_delivers_delayed_messages_and_retries(place: Broker
 
         tally.start()
         tally.publish("reminders", "tomorrow", deliver_at=datetime.now(UTC) + timedelta(days=1))
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         assert got == []
-        place.advance(86_401)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.advance(86_401)
+        memory_broker.wait_until_idle(WAIT_S)
         assert got == [("tomorrow", 1)]
-        place.advance(601)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.advance(601)
+        memory_broker.wait_until_idle(WAIT_S)
         assert got == [("tomorrow", 1), ("tomorrow", 2)]
         # The producers' clocks follow the broker's, so their frames are not late.
         tally.publish("reminders", "now")
 
 
-def test_the_clock_also_advances_in_real_time(place: Broker) -> None:
+def test_the_clock_also_advances_in_real_time(memory_broker: Broker) -> None:
     come = threading.Event()
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.consumer("reminders", group="mailer")(lambda message: come.set())
         tally.start()
         tally.publish("reminders", "soon", deliver_at=datetime.now(UTC) + timedelta(seconds=0.3))
-        assert not place.messages("reminders")
+        assert not memory_broker.messages("reminders")
         assert come.wait(WAIT_S)
 
 
@@ -165,24 +170,24 @@ class Listener:
         self.delays_ms.append(delay_ms)
 
 
-def test_every_client_is_woken_when_the_next_thing_is_due(place: Broker) -> None:
+def test_every_client_is_woken_when_the_next_thing_is_due(memory_broker: Broker) -> None:
     early, late = Listener(), Listener()
-    place._core.attach(early)
-    with Tally(place.url) as tally:
+    memory_broker._core.attach(early)
+    with Tally(memory_broker.url) as tally:
         for seconds in (50, 100, 20):
             tally.publish("reminders", "soon", deliver_at=datetime.now(UTC) + timedelta(seconds=seconds))
     # No timer is set for the later message until the earlier is due. Allow a second for reading two clocks.
     first, second = [delay_ms for delay_ms in early.delays_ms if delay_ms <= 51_000]
     assert first > 21_000
     assert second <= 21_000
-    place._core.attach(late)
+    memory_broker._core.attach(late)
     assert len(late.delays_ms) == 1
-    place.advance(21)
+    memory_broker.advance(21)
     assert early.delays_ms[-1] <= 31_000
 
 
-def test_dead_letters_can_be_listed(place: Broker) -> None:
-    with Tally(place.url) as tally:
+def test_dead_letters_can_be_listed(memory_broker: Broker) -> None:
+    with Tally(memory_broker.url) as tally:
 
         @tally.consumer("orders", group="shop", retry=Retry(2, "1s"))
         def handle(message: Message) -> None:
@@ -190,10 +195,10 @@ def test_dead_letters_can_be_listed(place: Broker) -> None:
 
         tally.start()
         receipt = tally.publish("orders", {"article": 7}, key="k")
-        place.wait_until_idle(WAIT_S)
-        place.advance(2)
-        place.wait_until_idle(WAIT_S)
-    (letter,) = place.dead_letters("orders", "shop")
+        memory_broker.wait_until_idle(WAIT_S)
+        memory_broker.advance(2)
+        memory_broker.wait_until_idle(WAIT_S)
+    (letter,) = memory_broker.dead_letters("orders", "shop")
     assert (letter.message.id, letter.message.json(), letter.message.key) == (receipt.id, {"article": 7}, "k")
     assert (letter.attempts, letter.reason) == (2, "ValueError: no such article")
 
@@ -239,9 +244,9 @@ def test_clients_share_a_broker_by_name_and_others_do_not() -> None:
 
 
 @pytest.mark.long
-async def test_clients_of_several_loops_and_threads_share_one(place: Broker) -> None:
+async def test_clients_of_several_loops_and_threads_share_one(memory_broker: Broker) -> None:
     got: list[str] = []
-    async with AsyncTally(place.url) as reader:
+    async with AsyncTally(memory_broker.url) as reader:
 
         @reader.consumer("t", group="g")
         async def handle(message: Message) -> None:
@@ -250,7 +255,7 @@ async def test_clients_of_several_loops_and_threads_share_one(place: Broker) -> 
         await reader.start()
 
         def produce(name: str) -> None:
-            with Tally(place.url) as tally:
+            with Tally(memory_broker.url) as tally:
                 for number in range(50):
                     tally.publish("t", f"{name}{number}")
 
@@ -259,43 +264,43 @@ async def test_clients_of_several_loops_and_threads_share_one(place: Broker) -> 
             thread.start()
         for thread in threads:
             thread.join()
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
     assert sorted(got) == sorted(f"{name}{number}" for name in "abcd" for number in range(50))
 
 
-async def test_waiting_on_a_clients_own_loop_is_refused(place: Broker) -> None:
-    async with AsyncTally(place.url) as tally:
+async def test_waiting_on_a_clients_own_loop_is_refused(memory_broker: Broker) -> None:
+    async with AsyncTally(memory_broker.url) as tally:
         await tally.publish("t", "x")
         with pytest.raises(ConfigurationError, match="until_idle"):
-            place.wait_until_idle()
+            memory_broker.wait_until_idle()
 
 
-def test_an_unclosed_client_with_a_closed_loop_blocks_no_wait(place: Broker) -> None:
+def test_an_unclosed_client_with_a_closed_loop_blocks_no_wait(memory_broker: Broker) -> None:
     async def forgetful() -> None:
-        tally = AsyncTally(place.url)
+        tally = AsyncTally(memory_broker.url)
         tally.consumer("t", group="g")(lambda message: None)
         await tally.start()
         await tally.publish("t", "x")
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
 
     asyncio.run(forgetful())
-    place.wait_until_idle(WAIT_S)
-    assert len(place.messages("t")) == 1
+    memory_broker.wait_until_idle(WAIT_S)
+    assert len(memory_broker.messages("t")) == 1
 
 
-def test_a_wait_that_times_out_names_the_pending_work(place: Broker) -> None:
+def test_a_wait_that_times_out_names_the_pending_work(memory_broker: Broker) -> None:
     go_on = threading.Event()
-    with Tally(place.url, shutdown_timeout_s=0) as tally:
+    with Tally(memory_broker.url, shutdown_timeout_s=0) as tally:
         tally.consumer("t", group="g")(lambda message: go_on.wait(WAIT_S))
         tally.start()
         tally.publish("t", "x")
         with pytest.raises(TimeoutError, match="1 messages not acknowledged"):
-            place.wait_until_idle(0.1)
+            memory_broker.wait_until_idle(0.1)
         go_on.set()
 
 
-def test_topics_are_made_when_used_or_only_when_asked(place: Broker) -> None:
-    with Tally(place.url) as tally:
+def test_topics_are_made_when_used_or_only_when_asked(memory_broker: Broker) -> None:
+    with Tally(memory_broker.url) as tally:
         assert tally.publish("made", "x").offset == 0
     with Broker(make_topics=False) as strict, Tally(strict.url) as tally:
         with pytest.raises(UnknownTopic):
@@ -307,20 +312,20 @@ def test_topics_are_made_when_used_or_only_when_asked(place: Broker) -> None:
             strict.create_topic("many", queues=2_000)
 
 
-def test_the_broker_can_be_unreachable_and_recover(place: Broker) -> None:
+def test_the_broker_can_be_unreachable_and_recover(memory_broker: Broker) -> None:
     got: list[str] = []
-    with Tally(place.url, timeout_s=30) as tally:
+    with Tally(memory_broker.url, timeout_s=30) as tally:
         tally.consumer("t", group="g")(lambda message: got.append(message.text()))
         tally.start()
         tally.publish("t", "before")
-        place.wait_until_idle(WAIT_S)
-        with place.unreachable(), Tally(place.url) as new:
+        memory_broker.wait_until_idle(WAIT_S)
+        with memory_broker.unreachable(), Tally(memory_broker.url) as new:
             for client, topic in ((tally, "t"), (new, "other")):
                 with pytest.raises(Unavailable):
                     client.publish(topic, "lost", timeout_s=0.3)
-            assert place._core.state.queue_count("other") == 0
+            assert memory_broker._core.state.queue_count("other") == 0
         tally.publish("t", "after")
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert got == ["before", "after"]
 
 
@@ -330,12 +335,12 @@ def test_an_illegal_name_is_refused(url: str) -> None:
         Tally(url)
 
 
-def test_unknown_faults_and_invalid_times_are_rejected(place: Broker) -> None:
+def test_unknown_faults_and_invalid_times_are_rejected(memory_broker: Broker) -> None:
     for act in (
-        lambda: place.crash_after("lunch"),
-        lambda: place.lose_reply("everything"),
-        lambda: place.deliver_twice(times=0),
-        lambda: place.advance(-1),
+        lambda: memory_broker.crash_after("lunch"),
+        lambda: memory_broker.lose_reply("everything"),
+        lambda: memory_broker.deliver_twice(times=0),
+        lambda: memory_broker.advance(-1),
         lambda: Broker(queues=0),
         lambda: Broker(bytes_max=0),
     ):
@@ -344,8 +349,8 @@ def test_unknown_faults_and_invalid_times_are_rejected(place: Broker) -> None:
 
 
 @pytest.mark.needs_fork
-def test_a_forked_child_gets_an_error_from_its_parents_broker(place: Broker) -> None:
-    with Tally(place.url, timeout_s=5) as tally:
+def test_a_forked_child_gets_an_error_from_its_parents_broker(memory_broker: Broker) -> None:
+    with Tally(memory_broker.url, timeout_s=5) as tally:
         tally.publish("t", "parent", key="k")
         child = os.fork()
         if child == 0:
@@ -357,4 +362,4 @@ def test_a_forked_child_gets_an_error_from_its_parents_broker(place: Broker) -> 
         _, status = os.waitpid(child, 0)
         assert os.waitstatus_to_exitcode(status) == 7
         tally.publish("t", "parent again", key="k")
-    assert bodies(place, "t") == ["parent", "parent again"]
+    assert bodies(memory_broker, "t") == ["parent", "parent again"]

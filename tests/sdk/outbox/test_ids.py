@@ -37,29 +37,29 @@ def consume(tally: Tally) -> list[str]:
 
 
 def test_messages_with_a_header_copied_from_one_of_the_outbox_are_all_done(
-    place: Broker, path: Path, number: str
+    memory_broker: Broker, path: Path, number: str
 ) -> None:
     """Services in other languages that forward all headers produce such messages."""
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         seen = consume(tally)
         for body, key in ((BODY, "it"), (1, "it"), (2, "it"), (BODY, "other")):
             tally.publish("transfers", body, key=key, headers={RELAYED_HEADER: number})
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert (balance(path), sorted(seen)) == (1_203, ["", "", "", number])
 
 
 @pytest.mark.parametrize("known_by", ["id", "number"])
 def test_an_outbox_message_is_deduplicated_by_row_number_and_by_id(
-    place: Broker, path: Path, number: str, known_by: str
+    memory_broker: Broker, path: Path, number: str, known_by: str
 ) -> None:
     """Earlier consumers deduplicate by ID alone, and may have handled the message just before an upgrade."""
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally:
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
         receipt = tally.publish("transfers", BODY, key="it", headers={RELAYED_HEADER: number})
         claimed = {"id": receipt.id, "number": number}[known_by]
         with sqlite3.connect(path) as connection:
             connection.execute("INSERT INTO tallymq_inbox VALUES ('bank-b', ?, 'transfers', 0, 0, 0)", [claimed])
         connection.close()
         seen = consume(tally)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert (balance(path), seen) == (1_000, [])
     assert ask(path, "SELECT count(*) FROM tallymq_inbox") == [(2,)]

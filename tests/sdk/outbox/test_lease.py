@@ -23,7 +23,7 @@ pytestmark = pytest.mark.usefixtures("quick_retries")
 @pytest.mark.parametrize(
     "server", [pytest.param(name, marks=getattr(pytest.mark, f"needs_{name}")) for name in ("postgres", "mariadb")]
 )
-def test_a_relay_that_freezes_in_its_transaction_blocks_no_other(request, place, monkeypatch, server):
+def test_a_relay_that_freezes_in_its_transaction_blocks_no_other(request, memory_broker, monkeypatch, server):
     monkeypatch.setattr(outbox, "SILENT_S_MAX", 1)
     bank = getattr(adapters, f"{server}_bank")(request.getfixturevalue(server))
     bank.prepare()
@@ -35,13 +35,13 @@ def test_a_relay_that_freezes_in_its_transaction_blocks_no_other(request, place,
         statement = next(claiming)
         while statement.sql != "COMMIT":
             statement = claiming.send(adapter.execute(frozen, statement))
-        with Tally(place.url, group="bank", checker=bank.url(), mode="outbox") as tally:
+        with Tally(memory_broker.url, group="bank", checker=bank.url(), mode="outbox") as tally:
             tally.start()
             wait_for("the row to be shipped", lambda: bank.ask(ROWS) == [(0,)], WAIT_S)
-    assert [message.json() for message in place.messages("transfers")] == [1]
+    assert [message.json() for message in memory_broker.messages("transfers")] == [1]
 
 
-def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_forever(place, path, monkeypatch):
+def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_forever(memory_broker, path, monkeypatch):
     store = Engine.ship
 
     async def slow(*arguments):
@@ -51,12 +51,12 @@ def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_fo
     monkeypatch.setattr(leases, "LEASE_MS", 400)
     monkeypatch.setattr(shipper, "LINGER_S", 0.01)
     monkeypatch.setattr(Engine, "ship", slow)
-    with outbox_client(place, path) as first, outbox_client(place, path) as second:
+    with outbox_client(memory_broker, path) as first, outbox_client(memory_broker, path) as second:
         first.start()
         second.start()
         put(path, "bank", ("transfers", 1, "k"))
         wait_for("the row to be shipped", lambda: ask(path, ROWS) == [(0,)], WAIT_S)
-    assert [message.json() for message in place.messages("transfers")] == [1]
+    assert [message.json() for message in memory_broker.messages("transfers")] == [1]
 
 
 @pytest.mark.needs_mariadb
@@ -78,13 +78,15 @@ def test_a_connection_that_cannot_read_decimals_finds_the_rows_to_ship(mariadb):
         pytest.param({"mode": "half", "fallback": "outbox"}, ["INFO", "WARNING", "INFO"], id="fallback"),
     ],
 )
-def test_a_shipper_that_cannot_use_the_database_warns_but_not_in_each_round(place, path, caplog, options, expected):
+def test_a_shipper_that_cannot_use_the_database_warns_but_not_in_each_round(
+    memory_broker, path, caplog, options, expected
+):
     caplog.set_level("INFO", "tallymq")
 
     def levels():
         return [each.levelname for each in caplog.records if "cannot be shipped from the database" in each.message]
 
-    with outbox_client(place, path, **options) as tally:
+    with outbox_client(memory_broker, path, **options) as tally:
         tally.start()
         ask(path, "DROP TABLE tallymq_relay")
         wait_for("three failed rounds", lambda: len(levels()) >= 3, WAIT_S)

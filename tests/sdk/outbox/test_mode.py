@@ -23,22 +23,22 @@ pytestmark = [pytest.mark.usefixtures("quick_retries"), pytest.mark.usefixtures(
 
 
 @pytest.mark.sample(8)
-async def test_a_transaction_commits_without_the_broker_and_its_message_follows(kit, place):
-    async with Running(kit.client(place.url, group="bank-a", checker=kit.where, mode="outbox"), kit) as tally:
-        with place.unreachable():
+async def test_a_transaction_commits_without_the_broker_and_its_message_follows(kit, memory_broker):
+    async with Running(kit.client(memory_broker.url, group="bank-a", checker=kit.where, mode="outbox"), kit) as tally:
+        with memory_broker.unreachable():
             await kit.transfer(tally)
             with pytest.raises(KeyError):
                 await kit.transfer(tally, KeyError())
         await kit.transfer(tally)
-        await place.until_idle(WAIT_S)
-        assert [message.json() for message in place.messages("transfers")] == [100, 100]
+        await memory_broker.until_idle(WAIT_S)
+        assert [message.json() for message in memory_broker.messages("transfers")] == [100, 100]
     assert (kit.bank.balance(), kit.bank.ask(ROWS)) == (800, [(0,)])
 
 
-def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(place, path):
+def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(memory_broker, path):
     statements = []
     with (
-        outbox_client(place, path, inbox=f"sqlite:///{path}") as tally,
+        outbox_client(memory_broker, path, inbox=f"sqlite:///{path}") as tally,
         contextlib.closing(sqlite3.connect(path)) as db,
     ):
         tally.consumer("orders", group="shop", group_commit=8)(
@@ -51,36 +51,36 @@ def test_a_blocks_messages_are_one_statement_and_savepoints_and_handlers_work(pl
                     tx.publish("orders", number, key="k")
                     adapters.raise_if(KeyError() if number == 1 else None)
         tally.start()
-        assert sorted(shipped_bodies(place)) == [0, 2]
+        assert sorted(shipped_bodies(memory_broker)) == [0, 2]
     assert tx.delivery_path is DeliveryPath.OUTBOX
     assert sum(each.startswith("INSERT INTO tallymq_outbox") for each in statements) == 1
 
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("size", [10, 400_000])
-def test_a_transaction_too_large_for_one_statement_keeps_its_order(place, path, size):
+def test_a_transaction_too_large_for_one_statement_keeps_its_order(memory_broker, path, size):
     count = 300 if size == 10 else 4
-    with outbox_client(place, path) as tally, contextlib.closing(sqlite3.connect(path)) as db:
+    with outbox_client(memory_broker, path) as tally, contextlib.closing(sqlite3.connect(path)) as db:
         with tally.transaction(db) as tx:
             for number in range(count):
                 tx.publish("transfers", [number, "x" * size], key="k")
-        assert [number for number, _ in shipped_bodies(place)] == list(range(count))
+        assert [number for number, _ in shipped_bodies(memory_broker)] == list(range(count))
 
 
-def test_both_kinds_of_django_block_use_the_outbox(django_project, place):
+def test_both_kinds_of_django_block_use_the_outbox(django_project, memory_broker):
     from tallymq.django import atomic, publish
 
-    with override_settings(TALLYMQ={"URL": place.url, "GROUP": "bank-a", "MODE": "outbox"}):
-        world = DjangoBank("default", place)
+    with override_settings(TALLYMQ={"URL": memory_broker.url, "GROUP": "bank-a", "MODE": "outbox"}):
+        world = DjangoBank("default", memory_broker)
         world.prepare()
-        with place.unreachable():
+        with memory_broker.unreachable():
             for number, block in enumerate([atomic(), transaction.atomic()]):
                 with block:
                     publish("transfers", number, key="k")
                     with contextlib.suppress(KeyError), transaction.atomic():
                         publish("transfers", "withdrawn", key="k")
                         raise KeyError
-        assert shipped_bodies(place) == [0, 1]
+        assert shipped_bodies(memory_broker) == [0, 1]
 
 
 @pytest.mark.long
@@ -104,18 +104,18 @@ def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, path, monke
 
 
 @pytest.mark.needs_postgres
-def test_a_row_that_commits_after_newer_ones_is_not_skipped(postgres, place):
+def test_a_row_that_commits_after_newer_ones_is_not_skipped(postgres, memory_broker):
     from tallymq._base.records import outgoing
 
     bank = adapters.postgres_bank(postgres)
     bank.prepare()
-    with Tally(place.url, group="bank", checker=bank.url(), mode="outbox") as tally, bank.connect() as slow:
+    with Tally(memory_broker.url, group="bank", checker=bank.url(), mode="outbox") as tally, bank.connect() as slow:
         drive(adapter_of(slow), slow, outbox.defer("bank", [outgoing("transfers", "1")]))
         with bank.connect() as fast, tally.transaction(fast) as tx:
             tx.publish("transfers", 2)
-        assert shipped_bodies(place) == [2]
+        assert shipped_bodies(memory_broker) == [2]
         slow.commit()
-        wait_for("the older row", lambda: sorted(shipped_bodies(place)) == [1, 2])
+        wait_for("the older row", lambda: sorted(shipped_bodies(memory_broker)) == [1, 2])
 
 
 def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
@@ -129,21 +129,21 @@ def test_recording_a_shipment_again_after_a_lost_reply_changes_nothing(path):
     assert ask(path, "SELECT txn_id FROM tallymq_outbox") == [("a" * 32,)]
 
 
-def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(place, path, caplog, monkeypatch):
+def test_close_ships_its_rows_or_says_that_they_wait_for_a_later_client(memory_broker, path, caplog, monkeypatch):
     monkeypatch.setattr(shipper, "STORE_S", 0.1)
-    with place.unreachable(), outbox_client(place, path) as tally:
+    with memory_broker.unreachable(), outbox_client(memory_broker, path) as tally:
         spend(tally, path, "transfers", 1, "k")
     assert "Messages of producer group bank wait in tallymq_outbox" in caplog.text
     caplog.clear()
     monkeypatch.setattr(shipper, "STORE_S", WAIT_S)
-    with outbox_client(place, path) as tally:
+    with outbox_client(memory_broker, path) as tally:
         spend(tally, path, "transfers", 2, "k")
-    assert (shipped_bodies(place), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
+    assert (shipped_bodies(memory_broker), ask(path, ROWS), "wait in" in caplog.text) == ([1, 2], [(0,)], False)
 
 
-def test_a_commit_while_close_ships_is_reported(place, path, caplog, freeze):
+def test_a_commit_while_close_ships_is_reported(memory_broker, path, caplog, freeze):
     frozen, thawed = freeze("before")
-    with outbox_client(place, path) as tally, ThreadPoolExecutor(1) as thread:
+    with outbox_client(memory_broker, path) as tally, ThreadPoolExecutor(1) as thread:
         spend(tally, path, "transfers", 1, "k")
         assert frozen.wait(WAIT_S)
         shipper = tally._host.runtime()._shipper
@@ -155,7 +155,7 @@ def test_a_commit_while_close_ships_is_reported(place, path, caplog, freeze):
     assert caplog.text.count("wait in tallymq_outbox") == 1
 
 
-def test_a_commit_that_close_overtakes_is_reported(place, path, caplog):
+def test_a_commit_that_close_overtakes_is_reported(memory_broker, path, caplog):
     class ClosesTheClient(sqlite3.Connection):
         def execute(self, sql, *parameters):
             cursor = super().execute(sql, *parameters)
@@ -164,14 +164,14 @@ def test_a_commit_that_close_overtakes_is_reported(place, path, caplog):
             return cursor
 
     db = sqlite3.connect(path, factory=ClosesTheClient, isolation_level=None)
-    with contextlib.closing(db), outbox_client(place, path) as tally, tally.transaction(db) as tx:
+    with contextlib.closing(db), outbox_client(memory_broker, path) as tally, tally.transaction(db) as tx:
         tx.publish("transfers", 1)
     assert caplog.text.count("wait in tallymq_outbox") == 1
 
 
-def test_a_missing_table_fails_the_first_transaction_before_it_commits(place, path):
+def test_a_missing_table_fails_the_first_transaction_before_it_commits(memory_broker, path):
     ask(path, "DROP TABLE tallymq_relay")
-    with outbox_client(place, path) as tally, pytest.raises(ConfigurationError, match="tallymq migrate"):
+    with outbox_client(memory_broker, path) as tally, pytest.raises(ConfigurationError, match="tallymq migrate"):
         spend(tally, path, "transfers", 1)
     assert ask(path, ROWS) == [(0,)]
 
@@ -190,7 +190,7 @@ def test_wrong_settings_are_rejected(options, error):
 
 
 @pytest.mark.long
-def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(place, path, monkeypatch, caplog):
+def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(memory_broker, path, monkeypatch, caplog):
     monkeypatch.setattr(shipper, "PAUSE_S", FOR_EVER_S)
     caplog.set_level("INFO", "tallymq")
 
@@ -200,7 +200,7 @@ def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(place,
         return caplog.text.count("cannot be shipped from the database")
 
     with (
-        outbox_client(place, path, shutdown_timeout_s=0.1) as tally,
+        outbox_client(memory_broker, path, shutdown_timeout_s=0.1) as tally,
         contextlib.closing(sqlite3.connect(path, 30)) as db,
     ):
         tally.start()

@@ -41,21 +41,21 @@ def drain(broker, path):
         wait_for("the rows to be shipped", lambda: ask(path, ROWS) == [(0,)], WAIT_S)
 
 
-def test_a_shipment_needs_no_transaction_and_a_closed_relay_leaves_no_lock(place, path):
-    with outbox_client(place, path) as tally:
+def test_a_shipment_needs_no_transaction_and_a_closed_relay_leaves_no_lock(memory_broker, path):
+    with outbox_client(memory_broker, path) as tally:
         spend(tally, path, "transfers", 1, "k")
-    assert (shipped_bodies(place), place.transactions(), ask(path, LOCKS)) == ([1], [], [(0,)])
+    assert (shipped_bodies(memory_broker), memory_broker.transactions(), ask(path, LOCKS)) == ([1], [], [(0,)])
 
 
 @pytest.mark.sample(1, rest="long")
 @every_dialect
 @pytest.mark.parametrize("when", ["before", "after"])
-def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(place, db, freeze, when):
+def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(memory_broker, db, freeze, when):
     def send(*numbers):
         db.run(rows.defer("bank", [outgoing("transfers", each, key="k") for each in numbers]))
 
     def start():
-        tally = stack.enter_context(Tally(place.url, group="bank", checker=db.url, mode="outbox"))
+        tally = stack.enter_context(Tally(memory_broker.url, group="bank", checker=db.url, mode="outbox"))
         tally.start()
         return tally
 
@@ -71,7 +71,7 @@ def test_a_relay_that_wakes_after_its_successor_has_shipped_repeats_nothing(plac
         send(4)
         thawed.set()
         wait_for("the first relay", lambda: not db.count("tallymq_outbox"), WAIT_S)
-    assert (shipped_bodies(place), db.ask(LOCKS)) == ([1, 2, 3, 4], [(0,)])
+    assert (shipped_bodies(memory_broker), db.ask(LOCKS)) == ([1, 2, 3, 4], [(0,)])
 
 
 @pytest.fixture
@@ -91,51 +91,51 @@ def crashed(path, tmp_path, freeze):
     return crash
 
 
-def test_a_shard_remembers_a_shipment_for_longer_than_any_window(place, path, crashed):
+def test_a_shard_remembers_a_shipment_for_longer_than_any_window(memory_broker, path, crashed):
     put(path, "bank", ("transfers", 1, ""))
-    left = crashed(place)
-    place.advance(2 * 86_400)
-    drain(place, left)
-    assert shipped_bodies(place) == [1]
+    left = crashed(memory_broker)
+    memory_broker.advance(2 * 86_400)
+    drain(memory_broker, left)
+    assert shipped_bodies(memory_broker) == [1]
 
 
-def test_a_new_row_with_the_id_of_a_shipped_one_is_sent(place, path, crashed):
+def test_a_new_row_with_the_id_of_a_shipped_one_is_sent(memory_broker, path, crashed):
     put(path, "bank", ("transfers", 1, "k"))
-    left = crashed(place)
+    left = crashed(memory_broker)
     do(left, f"UPDATE tallymq_outbox SET record = x'{outgoing('transfers', 2, key='k').record.hex()}'")
-    drain(place, left)
-    assert shipped_bodies(place) == [1, 2]
+    drain(memory_broker, left)
+    assert shipped_bodies(memory_broker) == [1, 2]
 
 
-def test_rows_wait_while_a_successor_lacks_the_grant_for_their_topic(place, path, crashed, monkeypatch, caplog):
+def test_rows_wait_while_a_successor_lacks_the_grant_for_their_topic(memory_broker, path, crashed, monkeypatch, caplog):
     async def deny(*_):
         raise refusal_error("PERMISSION_DENIED")
 
     put(path, "bank", ("transfers", 1, "k"))
-    left = crashed(place)
+    left = crashed(memory_broker)
     with monkeypatch.context() as patch:
         patch.setattr(Tenure, "fence", deny)
-        with outbox_client(place, left) as tally:
+        with outbox_client(memory_broker, left) as tally:
             tally.start()
             wait_for("the warning", lambda: "topic transfers wait in the outbox" in caplog.text, WAIT_S)
-    drain(place, left)
-    assert shipped_bodies(place) == [1]
+    drain(memory_broker, left)
+    assert shipped_bodies(memory_broker) == [1]
 
 
-def test_rejected_rows_and_blocked_ones_do_not_keep_the_lease_locked(place, path, crashed):
+def test_rejected_rows_and_blocked_ones_do_not_keep_the_lease_locked(memory_broker, path, crashed):
     put(path, "others", ("blocked", 0, "k"))
     put(path, "bank", ("transfers", 1, "k"), ("blocked", 2, "k"), ("denied", 3, "k"))
     do(path, "UPDATE tallymq_outbox SET refusal = 'PERMISSION_DENIED' WHERE topic = 'denied'")
-    with outbox_client(place, left := crashed(place)) as tally:
+    with outbox_client(memory_broker, left := crashed(memory_broker)) as tally:
         tally.start()
         wait_for("the lease", lambda: (ask(left, ROWS), ask(left, LOCKS)) == ([(3,)], [(0,)]), WAIT_S)
 
 
-def test_an_idle_relay_unlocks_the_lease_of_a_dead_one(place, path, crashed):
+def test_an_idle_relay_unlocks_the_lease_of_a_dead_one(memory_broker, path, crashed):
     put(path, "bank", ("transfers", 1, "k"))
-    do(left := crashed(place), "DELETE FROM tallymq_outbox")
+    do(left := crashed(memory_broker), "DELETE FROM tallymq_outbox")
     assert ask(left, LOCKS) == [(1,)]
-    with outbox_client(place, left) as tally:
+    with outbox_client(memory_broker, left) as tally:
         tally.start()
         wait_for("the lease", lambda: ask(left, LOCKS) == [(0,)], WAIT_S)
 
@@ -150,32 +150,34 @@ def test_a_successor_finds_the_rows_on_every_shard_of_a_topic_that_has_grown(clu
         assert tally.admin.describe_topic(topic).messages == 10
 
 
-def test_a_database_that_was_restored_to_an_earlier_token_ships_its_rows(place, path):
+def test_a_database_that_was_restored_to_an_earlier_token_ships_its_rows(memory_broker, path):
     for number in range(3):
         put(path, "bank", ("transfers", number, "k"))
-        drain(place, path)
+        drain(memory_broker, path)
         do(path, f"UPDATE tallymq_relay SET token = {50 - 25 * number}")
-    assert shipped_bodies(place) == [0, 1, 2]
+    assert shipped_bodies(memory_broker) == [0, 1, 2]
 
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("is_locked", [True, False])
-def test_a_copy_of_the_database_does_not_make_a_shard_forget_the_original(place, path, crashed, tmp_path, is_locked):
+def test_a_copy_of_the_database_does_not_make_a_shard_forget_the_original(
+    memory_broker, path, crashed, tmp_path, is_locked
+):
     put(path, "bank", ("transfers", 1, "k"))
-    left = crashed(place)
+    left = crashed(memory_broker)
     staging = copy(left if is_locked else path, tmp_path / "staging.db")
     put(staging, "bank", ("transfers", 2, "k"))
-    drain(place, staging)
-    drain(place, left)
-    assert shipped_bodies(place) == [1, 2]
+    drain(memory_broker, staging)
+    drain(memory_broker, left)
+    assert shipped_bodies(memory_broker) == [1, 2]
 
 
-def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(place, path, crashed):
+def test_a_successor_unlocks_the_lease_although_rows_of_a_paused_topic_wait(memory_broker, path, crashed):
     put(path, "bank", ("transfers", 1, "k"))
-    put(left := crashed(place), "bank", ("transfers", 2, "k"))
-    with Tally(place.url) as operator:
+    put(left := crashed(memory_broker), "bank", ("transfers", 2, "k"))
+    with Tally(memory_broker.url) as operator:
         operator.admin.update_topic("transfers", paused=True)
-    with outbox_client(place, left) as tally:
+    with outbox_client(memory_broker, left) as tally:
         tally.start()
         wait_for("the lease", lambda: (ask(left, ROWS), ask(left, LOCKS)) == ([(1,)], [(0,)]), WAIT_S)
 
@@ -188,7 +190,7 @@ def test_polls_commit_nothing_while_all_rows_are_blocked(db):
 
 
 @pytest.mark.parametrize("is_stored", [True, False])
-def test_a_shipment_with_an_unknown_outcome_is_stored_once(place, path, monkeypatch, is_stored):
+def test_a_shipment_with_an_unknown_outcome_is_stored_once(memory_broker, path, monkeypatch, is_stored):
     ship = Engine.ship
 
     async def unanswered(*arguments):
@@ -198,18 +200,18 @@ def test_a_shipment_with_an_unknown_outcome_is_stored_once(place, path, monkeypa
 
     monkeypatch.setattr(Engine, "ship", unanswered)
     put(path, "bank", *(("transfers", [number, "x" * 200_000], "k") for number in range(3)))
-    drain(place, path)
-    assert [number for number, _ in shipped_bodies(place)] == [0, 1, 2]
+    drain(memory_broker, path)
+    assert [number for number, _ in shipped_bodies(memory_broker)] == [0, 1, 2]
 
 
-def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(place, path, monkeypatch):
+def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(memory_broker, path, monkeypatch):
     async def not_understood(*_):
         raise refusal_error("WRONG_BATCH_COUNT")
 
     monkeypatch.setattr(Engine, "ship", not_understood)
     put(path, "bank", ("transfers", 1, "k"))
-    drain(place, path)
-    assert (shipped_bodies(place), len(place.transactions())) == ([1], 1)
+    drain(memory_broker, path)
+    assert (shipped_bodies(memory_broker), len(memory_broker.transactions())) == ([1], 1)
 
 
 def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):

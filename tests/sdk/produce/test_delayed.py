@@ -38,11 +38,11 @@ async def test_a_cancelled_message_leaves_the_list_and_other_messages_say_why_th
                 await tally.publish(topic, "x", delay=timedelta(days=367))
 
 
-def test_a_cancelled_message_is_never_delivered(place):
-    with Tally(place.url) as tally:
+def test_a_cancelled_message_is_never_delivered(memory_broker):
+    with Tally(memory_broker.url) as tally:
         receipts = [tally.publish("t", body, delay=timedelta(days=300)) for body in ("kept", "cancelled")]
         tally.cancel(receipts[1].id)
-        place.advance(301 * 86_400)
+        memory_broker.advance(301 * 86_400)
         assert tally.admin.describe_topic("t").messages == 1
         with tally.receive("t", group="g", limit=1) as messages:
             assert [message.id for message in messages] == [receipts[0].id]
@@ -50,9 +50,9 @@ def test_a_cancelled_message_is_never_delivered(place):
             tally.cancel(receipts[0].id)
 
 
-def test_the_command_line_and_the_simple_api_cancel(cluster, topic, bare):
+def test_the_command_line_and_the_simple_api_cancel(cluster, topic, bare_cli):
     def run(*words):
-        return bare("--server", cluster.addresses, "-o", "json", "message", *words)
+        return bare_cli("--server", cluster.addresses, "-o", "json", "message", *words)
 
     ids = [run("publish", topic, "x", "--delay", f"{days}d").data["message_id"] for days in (100, 200)]
     listed = run("list", "--delayed", topic, "--limit", "1")

@@ -29,7 +29,7 @@ async def test_a_restarted_producer_stores_nothing_twice(request, where):
 
 
 @pytest.mark.parametrize("key", ["", "k"])
-def test_the_client_the_simple_api_and_the_command_line_share_request_ids(cluster, topic, key, bare):
+def test_the_client_the_simple_api_and_the_command_line_share_request_ids(cluster, topic, key, bare_cli):
     body = "x" * 2_000
     with Tally(cluster.url, compression="zstd") as tally:
         first = tally.publish(topic, body, key=key, headers={"b": "2", "a": "1"}, request_id=topic)
@@ -39,32 +39,32 @@ def test_the_client_the_simple_api_and_the_command_line_share_request_ids(cluste
         sent = broker_pb2_grpc.BrokerStub(channel).Send(broker_pb2.SendRequest(messages=[message], request_id=topic))
     assert (list(sent.message_ids), sent.duplicate) == ([first.id], True)
     options = ("--key", key, "--header", "a=1", "--header", "b=2", "--request-id", topic)
-    shown = bare("--server", cluster.addresses, "-o", "json", "message", "publish", topic, body, *options).data
+    shown = bare_cli("--server", cluster.addresses, "-o", "json", "message", "publish", topic, body, *options).data
     assert (shown["message_id"], shown["duplicate"]) == (first.id, True)
 
 
-def test_the_topic_sets_the_window(place):
-    with Tally(place.url) as tally:
+def test_the_topic_sets_the_window(memory_broker):
+    with Tally(memory_broker.url) as tally:
         assert tally.admin.create_topic("long", dedup_window="2d").dedup_window == timedelta(days=2)
         assert tally.admin.create_topic("short").dedup_window == timedelta(hours=1)
         tally.admin.update_topic("short", dedup_window="5m")
         repeats = []
         for hours in (0, 0.5, 46, 2):
-            place.advance(hours * 3_600)
+            memory_broker.advance(hours * 3_600)
             repeats.append([tally.publish(name, "x", request_id=name).duplicate for name in ("long", "short")])
         assert repeats == [[False, False], [True, False], [True, False], [False, False]]
         with pytest.raises(exceptions.OutOfRange):
             tally.admin.update_topic("short", dedup_window="8d")
 
 
-def test_a_lost_reply_is_not_reported_as_a_duplicate(place):
-    with Tally(place.url) as tally:
-        place.lose_reply("publish")
+def test_a_lost_reply_is_not_reported_as_a_duplicate(memory_broker):
+    with Tally(memory_broker.url) as tally:
+        memory_broker.lose_reply("publish")
         assert not tally.publish("t", "x", request_id="r").duplicate
         assert tally.admin.describe_topic("t").messages == 1
 
 
 @pytest.mark.parametrize("request_id", ["", "a\n", "é" * 128, "\ud800"])
-def test_an_invalid_request_id_is_rejected(place, request_id):
-    with Tally(place.url) as tally, pytest.raises(ConfigurationError, match="request_id"):
+def test_an_invalid_request_id_is_rejected(memory_broker, request_id):
+    with Tally(memory_broker.url) as tally, pytest.raises(ConfigurationError, match="request_id"):
         tally.publish("t", "x", request_id=request_id)

@@ -21,7 +21,7 @@ pytestmark = pytest.mark.long
 
 @pytest.mark.sample(1)
 @every_dialect
-def test_a_relay_that_may_only_decide_answers_for_its_own_database(db, bare, tmp_path, monkeypatch):
+def test_a_relay_that_may_only_decide_answers_for_its_own_database(db, bare_cli, tmp_path, monkeypatch):
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(Cluster.create(tmp_path / "node", node_count=1))
         cluster.start()
@@ -31,7 +31,9 @@ def test_a_relay_that_may_only_decide_answers_for_its_own_database(db, bare, tmp
 
         def user(name, *grant):
             admin.create_user(name, key := AccessKey.generate())
-            granted = bare("--server", cluster.addresses, "acl", "grant", name, *grant, "--producer-group", "bank-a")
+            granted = bare_cli(
+                "--server", cluster.addresses, "acl", "grant", name, *grant, "--producer-group", "bank-a"
+            )
             assert granted.code == 0, granted.err
             return key.credential
 

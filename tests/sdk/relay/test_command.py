@@ -47,11 +47,11 @@ def test_each_row_arrives_once_and_in_key_order_while_relays_are_killed(
 
 @pytest.mark.long
 def test_a_rejected_row_is_shown_counted_and_retried_and_a_clients_rows_are_sent_too(
-    db: Db, start: Start, cluster: Cluster, topic: str, bare: Tallymq, log: Path
+    db: Db, start: Start, cluster: Cluster, topic: str, bare_cli: Tallymq, log: Path
 ) -> None:
     put(Path(db.url.removeprefix("sqlite:///")), "bank", (topic, ["left"], "k"))
     db.do(INSERT + f"""('{topic}-typo', 'k', '"retried"'), ('{topic}', 'k', '"good"')""")
-    counts = bare("relay", "status", db.url, "-o", "json").data["backlogs"]
+    counts = bare_cli("relay", "status", db.url, "-o", "json").data["backlogs"]
     assert [(each["table"], each["group"], each["waiting"]) for each in counts] == [
         ("tallymq_messages", None, 2),
         ("tallymq_outbox", "bank", 1),
@@ -60,12 +60,12 @@ def test_a_rejected_row_is_shown_counted_and_retried_and_a_clients_rows_are_sent
     relay = start(cluster.addresses, "--group", "bank", "--listen-http", f"127.0.0.1:{port}")
     expected = {"up": 1, "rows_total": 1, "backlog_rows": 0, "backlog_seconds": 0, "rejected_rows": 1}
     wait_for("the metrics", lambda: scrape(port) == expected)
-    (row,) = bare("relay", "status", db.url, "-o", "json").data["rejected_rows"]
+    (row,) = bare_cli("relay", "status", db.url, "-o", "json").data["rejected_rows"]
     assert (row["table"], row["topic"], row["refusal"]) == ("tallymq_rejected", f"{topic}-typo", "UNKNOWN_TOPIC")
-    assert row["reason"] in bare("relay", "status", db.url).out
+    assert row["reason"] in bare_cli("relay", "status", db.url).out
     db.do(f"UPDATE tallymq_rejected SET topic = '{topic}'")
-    assert bare("relay", "retry", db.url, "--id", "99").code == Exit.NOT_FOUND
-    assert bare("relay", "retry", db.url, "--id", str(row["id"]), "-o", "json").data == {"retried": 1}
+    assert bare_cli("relay", "retry", db.url, "--id", "99").code == Exit.NOT_FOUND
+    assert bare_cli("relay", "retry", db.url, "--id", str(row["id"]), "-o", "json").data == {"retried": 1}
     with Seen(cluster, topic) as seen:
         assert seen.wait(3) == [["left"], "good", "retried"]
     db.do("ALTER TABLE tallymq_messages RENAME TO away")
@@ -93,18 +93,18 @@ def test_a_rejected_row_is_shown_counted_and_retried_and_a_clients_rows_are_sent
     ],
 )
 def test_a_wrong_argument_is_named_and_changes_nothing(
-    db: Db, bare: Tallymq, arguments: tuple[str], error: str
+    db: Db, bare_cli: Tallymq, arguments: tuple[str], error: str
 ) -> None:
-    ran = bare("relay", db.url, *arguments)
+    ran = bare_cli("relay", db.url, *arguments)
     assert (ran.code, error in ran.err, db.count("tallymq_intake")) == (Exit.USAGE, True, 0), ran.err
 
 
-def test_status_needs_only_the_outbox_and_creates_no_file(db: Db, bare: Tallymq, tmp_path: Path) -> None:
+def test_status_needs_only_the_outbox_and_creates_no_file(db: Db, bare_cli: Tallymq, tmp_path: Path) -> None:
     db.do("DROP TABLE tallymq_rejected")
-    assert "tallymq migrate" in bare("relay", db.url).err
+    assert "tallymq migrate" in bare_cli("relay", db.url).err
     db.do("DROP TABLE tallymq_messages", "DROP TABLE tallymq_intake")
-    assert bare("relay", "status", db.url, "-o", "json").data == {"backlogs": [], "rejected_rows": []}
-    assert bare("relay", "status", f"sqlite:///{tmp_path}/typo.db").code == Exit.USAGE
+    assert bare_cli("relay", "status", db.url, "-o", "json").data == {"backlogs": [], "rejected_rows": []}
+    assert bare_cli("relay", "status", f"sqlite:///{tmp_path}/typo.db").code == Exit.USAGE
     assert not (tmp_path / "typo.db").exists()
 
 
@@ -122,9 +122,9 @@ def test_status_needs_only_the_outbox_and_creates_no_file(db: Db, bare: Tallymq,
         "host=127.0.0.1 port={port} password=hunter2",
     ],
 )
-def test_no_error_shows_the_password(bare: Tallymq, url: str) -> None:
+def test_no_error_shows_the_password(bare_cli: Tallymq, url: str) -> None:
     for words in (("relay",), ("relay", "status"), ("relay", "stauts")):
-        ran = bare(*words, url.format(port=free_port()))
+        ran = bare_cli(*words, url.format(port=free_port()))
         assert ran.code in {Exit.USAGE, Exit.UNAVAILABLE}
         assert "hunter2" not in ran.out + ran.err
 

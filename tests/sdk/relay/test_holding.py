@@ -67,19 +67,21 @@ def test_a_key_that_waits_in_the_outbox_does_not_stall_its_topic(db: Db) -> None
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["mode", "fallback"])
 @pytest.mark.parametrize(("on_rejected", "expected"), [("wait", [b"1", b"2"]), ("skip", [b"2", b"1"])])
-def test_a_new_client_waits_for_a_rejected_row_unless_told_to_skip(db: Db, place, way, on_rejected, expected) -> None:
-    place.create_topic("t", 1, order="key")
+def test_a_new_client_waits_for_a_rejected_row_unless_told_to_skip(
+    db: Db, memory_broker, way, on_rejected, expected
+) -> None:
+    memory_broker.create_topic("t", 1, order="key")
     db.do(INSERT + "('t', 'k', '1')")
     db.take()
     db.run(outbox.set_aside(db.dialect, [1], "UNKNOWN_TOPIC"))
-    with Tally(place.url, group=GROUP, checker=db.url, on_rejected=on_rejected, **{way: "outbox"}) as tally:
+    with Tally(memory_broker.url, group=GROUP, checker=db.url, on_rejected=on_rejected, **{way: "outbox"}) as tally:
         with contextlib.closing(db.connect()) as connection, tally.transaction(connection) as tx:
             tx.publish("t", "2", key="k")
             tx.publish("t", "other", key="j")
-        wait_for("the other key", lambda: any(each.key == "j" for each in place.messages("t")))
+        wait_for("the other key", lambda: any(each.key == "j" for each in memory_broker.messages("t")))
         db.run(status.retry(db.dialect, table_of(), GROUP, ()))
-        wait_for("all messages", lambda: len(place.messages("t")) == 3)
-    assert [each.body for each in place.messages("t") if each.key == "k"] == expected
+        wait_for("all messages", lambda: len(memory_broker.messages("t")) == 3)
+    assert [each.body for each in memory_broker.messages("t") if each.key == "k"] == expected
 
 
 def interrupted(steps: Generator, position: int, interruption: Callable[[], object]) -> Generator:
@@ -134,27 +136,27 @@ def recreate_with_key_order(place) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("way", ["mode", "fallback"])
-def test_a_client_that_knew_the_topic_without_key_order_waits_too(db: Db, place, way: str) -> None:
-    place.create_topic("t", 1)
-    with Tally(place.url, group=GROUP, checker=db.url, **{way: "outbox"}) as tally:
+def test_a_client_that_knew_the_topic_without_key_order_waits_too(db: Db, memory_broker, way: str) -> None:
+    memory_broker.create_topic("t", 1)
+    with Tally(memory_broker.url, group=GROUP, checker=db.url, **{way: "outbox"}) as tally:
         tally.publish("t", "learns the route")
-        recreate_with_key_order(place)
+        recreate_with_key_order(memory_broker)
         db.run(rejected_row())
         with contextlib.closing(db.connect()) as connection, tally.transaction(connection) as tx:
             tx.publish("t", "2", key="k")
             tx.publish("t", "other", key="j")
-        wait_for("the other key", lambda: any(each.key == "j" for each in place.messages("t")))
+        wait_for("the other key", lambda: any(each.key == "j" for each in memory_broker.messages("t")))
         db.run(status.retry(db.dialect, table_of(), GROUP, ()))
-        wait_for("all messages", lambda: len(place.messages("t")) == 3)
-    assert [each.body for each in place.messages("t") if each.key == "k"] == [b"1", b"2"]
+        wait_for("all messages", lambda: len(memory_broker.messages("t")) == 3)
+    assert [each.body for each in memory_broker.messages("t") if each.key == "k"] == [b"1", b"2"]
 
 
 @pytest.mark.long
-def test_an_intake_that_knew_the_topic_without_key_order_waits_too(db: Db, place) -> None:
-    place.create_topic("t", 1)
-    with Tally(place.url) as tally:
+def test_an_intake_that_knew_the_topic_without_key_order_waits_too(db: Db, memory_broker) -> None:
+    memory_broker.create_topic("t", 1)
+    with Tally(memory_broker.url) as tally:
         tally.publish("t", "learns the route")
-        recreate_with_key_order(place)
+        recreate_with_key_order(memory_broker)
         db.do(WITH_HEADERS + "('t', 'k', '1', 'bad'), ('t', 'k', '2', NULL), ('t', 'j', 'other', NULL)")
 
         async def take_all(runtime) -> None:

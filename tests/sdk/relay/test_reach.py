@@ -38,30 +38,30 @@ def restricted(db: Db, table: str, *policies: str) -> str:
         (["USING (tag = 'a')", "TO {} USING (true)"], False, False),
     ],
 )
-def test_status_does_not_count_hidden_rows_as_none(db: Db, bare, policies, is_hidden, is_all_hidden) -> None:
+def test_status_does_not_count_hidden_rows_as_none(db: Db, bare_cli, policies, is_hidden, is_all_hidden) -> None:
     url = restricted(db, "tallymq_messages", *policies)
-    assert ("Row-level security" in bare("relay", "status", url).err) == is_hidden
-    assert (bare("relay", "status", url, "--allow-row-security").code == Exit.USAGE) == is_all_hidden
+    assert ("Row-level security" in bare_cli("relay", "status", url).err) == is_hidden
+    assert (bare_cli("relay", "status", url, "--allow-row-security").code == Exit.USAGE) == is_all_hidden
 
 
 @on_postgresql
-def test_a_client_reports_a_policy_on_its_outbox_and_refuses_one_that_hides_all(db: Db, place, caplog) -> None:
+def test_a_client_reports_a_policy_on_its_outbox_and_refuses_one_that_hides_all(db: Db, memory_broker, caplog) -> None:
     url = restricted(db, "tallymq_outbox", "USING (topic = current_setting('app.tenant', true))")
-    with Tally(place.url, group="bank", checker=url, mode="outbox") as tally:
+    with Tally(memory_broker.url, group="bank", checker=url, mode="outbox") as tally:
         tally.start()
         wait_for("the error", lambda: "may hide rows of tallymq_outbox" in caplog.text)
     db.do("DROP POLICY p0 ON tallymq_outbox")
-    blind = Tally(place.url, group="bank", checker=url, mode="outbox")
+    blind = Tally(memory_broker.url, group="bank", checker=url, mode="outbox")
     with pytest.raises(ConfigurationError, match="hides all rows"), blind:
         blind.start()
 
 
 @on_postgresql
 @pytest.mark.parametrize("driver", ["psycopg2", "asyncpg"])
-def test_the_checks_run_on_the_other_drivers(db: Db, bare, driver: str) -> None:
+def test_the_checks_run_on_the_other_drivers(db: Db, bare_cli, driver: str) -> None:
     url = restricted(db, "tallymq_messages", "USING (true)").replace("://", f"+{driver}://")
     Database(url).ask(reach.require_primary)
-    assert bare("relay", "status", url, "-o", "json").data["backlogs"][0]["waiting"] == 0
+    assert bare_cli("relay", "status", url, "-o", "json").data["backlogs"][0]["waiting"] == 0
 
 
 @pytest.mark.parametrize("db", DIALECTS[2:], indirect=True)

@@ -57,8 +57,8 @@ def wait_until_ready(tally):
     wait_for("readiness", lambda: tally.health().is_ready)
 
 
-def test_a_client_stays_live_through_an_outage_of_the_broker(place, path):
-    with Tally(place.url, service="bank", database=f"sqlite:///{path}") as tally:
+def test_a_client_stays_live_through_an_outage_of_the_broker(memory_broker, path):
+    with Tally(memory_broker.url, service="bank", database=f"sqlite:///{path}") as tally:
         tally.migrate()
         tally.consumer("jobs", inbox=False)(repr)
         tally.consumer("news", broadcast=True)(repr)
@@ -66,15 +66,15 @@ def test_a_client_stays_live_through_an_outage_of_the_broker(place, path):
         assert tally.health() == NOT_STARTED
         tally.start()
         wait_until_ready(tally)
-        with place.unreachable():
+        with memory_broker.unreachable():
             wait_for_problem(tally, "The consumer of jobs, group bank, cannot reach the broker.")
             wait_for_problem(tally, "to answer checks")
         wait_until_ready(tally)
     assert tally.health() == CLOSED
 
 
-def test_a_client_is_not_ready_while_messages_wait_for_the_database(place, path):
-    with Tally(place.url, inbox=f"sqlite:///{path}") as tally, closing(sqlite3.connect(path)) as db:
+def test_a_client_is_not_ready_while_messages_wait_for_the_database(memory_broker, path):
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally, closing(sqlite3.connect(path)) as db:
         tally.consumer("jobs", group="g")(lambda message, db: None)
         tally.start()
         db.execute("ALTER TABLE tallymq_inbox RENAME TO elsewhere")
@@ -84,9 +84,9 @@ def test_a_client_is_not_ready_while_messages_wait_for_the_database(place, path)
         wait_until_ready(tally)
 
 
-def test_a_client_is_not_ready_while_its_workers_are_stuck(place):
+def test_a_client_is_not_ready_while_its_workers_are_stuck(memory_broker):
     freed = threading.Event()
-    with Tally(place.url) as tally:
+    with Tally(memory_broker.url) as tally:
         tally.consumer("jobs", group="g", concurrency=1, handler_timeout_s=0.01)(lambda message: freed.wait(DEADLINE_S))
         for _ in range(ABANDONED_THREADS_MAX):
             tally.publish("jobs", "x")
@@ -96,8 +96,8 @@ def test_a_client_is_not_ready_while_its_workers_are_stuck(place):
         wait_until_ready(tally)
 
 
-async def test_a_client_whose_worker_was_cancelled_is_not_live(place):
-    tally = AsyncTally(place.url)
+async def test_a_client_whose_worker_was_cancelled_is_not_live(memory_broker):
+    tally = AsyncTally(memory_broker.url)
 
     @tally.consumer("jobs", group="g")
     async def cancel_worker(_message):

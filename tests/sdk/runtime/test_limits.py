@@ -18,31 +18,33 @@ def impatient(monkeypatch):
     return 30
 
 
-async def test_a_paused_topic_accepts_decisions_and_holds_up_no_other(url, name, impatient):
-    async with AsyncTally(url, group=name, timeout_s=120) as tally:
-        for topic in (name, f"{name}-other"):
+async def test_a_paused_topic_accepts_decisions_and_holds_up_no_other(url, unique_name, impatient):
+    async with AsyncTally(url, group=unique_name, timeout_s=120) as tally:
+        for topic in (unique_name, f"{unique_name}-other"):
             await tally.admin.create_topic(topic, queues=1, topic_class="bulk")
-        half = await tally.prepare(name, "prepared before")
-        topic = await tally.admin.update_topic(name, paused=True, topic_class="normal", max_rate=500)
+        half = await tally.prepare(unique_name, "prepared before")
+        topic = await tally.admin.update_topic(unique_name, paused=True, topic_class="normal", max_rate=500)
         assert (topic.paused, topic.topic_class, topic.max_rate) == (True, "normal", 500)
-        waiting = asyncio.ensure_future(tally.publish(name, "waits"))
-        await asyncio.gather(tally.publish(f"{name}-other", "x"), half.commit())
+        waiting = asyncio.ensure_future(tally.publish(unique_name, "waits"))
+        await asyncio.gather(tally.publish(f"{unique_name}-other", "x"), half.commit())
         for options in ({}, {"request_id": "once"}):
             with pytest.raises(exceptions.TopicPaused) as caught:
-                await tally.publish(name, "gives up", timeout_s=impatient, **options)
+                await tally.publish(unique_name, "gives up", timeout_s=impatient, **options)
             assert (caught.value.definite, caught.value.retryable, caught.value.retry_after_s) == (True, True, 1)
-        await tally.admin.update_topic(name, paused=False)
+        await tally.admin.update_topic(unique_name, paused=False)
         assert (await waiting).offset == 1
 
 
-def test_lag_is_reported_in_messages_bytes_and_time(url, name):
+def test_lag_is_reported_in_messages_bytes_and_time(url, unique_name):
     with Tally(url) as tally:
-        tally.admin.create_topic(name, queues=1)
+        tally.admin.create_topic(unique_name, queues=1)
         for _ in range(4):
-            tally.publish(name, b"x" * 1_000)
-        for _unfinished in tally.receive(name, group=name):
+            tally.publish(unique_name, b"x" * 1_000)
+        for _unfinished in tally.receive(unique_name, group=unique_name):
             break
-        lag = wait_for("a trend", lambda: (lag := tally.admin.describe_group(name).lags[name]).not_draining and lag)
+        lag = wait_for(
+            "a trend", lambda: (lag := tally.admin.describe_group(unique_name).lags[unique_name]).not_draining and lag
+        )
         assert (lag.messages, lag.size_bytes // 1_000, lag.time_to_drain) == (4, 4, None)
         assert lag.age >= timedelta(seconds=1)
 

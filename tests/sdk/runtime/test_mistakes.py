@@ -23,12 +23,14 @@ from tests.support.ports import free_port
 
 
 @pytest.fixture
-def tally(place: Broker, path: Path) -> Iterator[Tally]:
-    with Tally(place.url, group="bank-a", checker=f"sqlite:///{path}") as made:
+def tally(memory_broker: Broker, path: Path) -> Iterator[Tally]:
+    with Tally(memory_broker.url, group="bank-a", checker=f"sqlite:///{path}") as made:
         yield made
 
 
-def test_a_transaction_is_for_one_block_and_sends_nothing_twice(place: Broker, tally: Tally, path: Path) -> None:
+def test_a_transaction_is_for_one_block_and_sends_nothing_twice(
+    memory_broker: Broker, tally: Tally, path: Path
+) -> None:
     with contextlib.closing(sqlite3.connect(path)) as connection:
         tx = tally.transaction(connection)
         with tx:
@@ -36,10 +38,10 @@ def test_a_transaction_is_for_one_block_and_sends_nothing_twice(place: Broker, t
         with pytest.raises(ConfigurationError, match="for each block"), tx:
             pass
         assert not connection.in_transaction
-    assert len(place.messages("transfers")) == 1
+    assert len(memory_broker.messages("transfers")) == 1
 
 
-def test_the_in_memory_broker_has_the_commit_when_the_block_ends(place, tally, path, monkeypatch):
+def test_the_in_memory_broker_has_the_commit_when_the_block_ends(memory_broker, tally, path, monkeypatch):
     inspected, write = threading.Event(), MemoryStream.write
 
     async def write_on_a_starved_thread(stream, message):
@@ -49,13 +51,13 @@ def test_the_in_memory_broker_has_the_commit_when_the_block_ends(place, tally, p
     monkeypatch.setattr(MemoryStream, "write", write_on_a_starved_thread)
     with contextlib.closing(sqlite3.connect(path)) as connection, tally.transaction(connection) as tx:
         tx.publish("transfers", 1)
-    assert len(place.messages("transfers")) == 1
+    assert len(memory_broker.messages("transfers")) == 1
     inspected.set()
 
 
-async def test_an_async_transaction_is_for_one_block_too(place: Broker, path: Path) -> None:
+async def test_an_async_transaction_is_for_one_block_too(memory_broker: Broker, path: Path) -> None:
     async with (
-        AsyncTally(place.url, group="bank-a", checker=f"sqlite:///{path}") as tally,
+        AsyncTally(memory_broker.url, group="bank-a", checker=f"sqlite:///{path}") as tally,
         aiosqlite.connect(path) as connection,
     ):
         tx = tally.transaction(connection)
@@ -64,7 +66,7 @@ async def test_an_async_transaction_is_for_one_block_too(place: Broker, path: Pa
         with pytest.raises(ConfigurationError, match="for each block"):
             async with tx:
                 pass
-    assert len(place.messages("transfers")) == 1
+    assert len(memory_broker.messages("transfers")) == 1
 
 
 MISTAKEN: list[tuple[tuple[object, ...], dict[str, object]]] = [
@@ -80,9 +82,9 @@ MISTAKEN: list[tuple[tuple[object, ...], dict[str, object]]] = [
 
 @pytest.mark.parametrize(("arguments", "options"), MISTAKEN)
 async def test_invalid_publish_arguments_show_both_call_forms(
-    place: Broker, arguments: tuple[object, ...], options: dict[str, object]
+    memory_broker: Broker, arguments: tuple[object, ...], options: dict[str, object]
 ) -> None:
-    for client in (Tally(place.url), AsyncTally(place.url)):
+    for client in (Tally(memory_broker.url), AsyncTally(memory_broker.url)):
         with pytest.raises(TypeError, match=r"\(topic, body\) or \(db, topic, body\)"):
             client.publish(*arguments, **options)
 
@@ -126,7 +128,9 @@ def test_a_missing_package_is_named_in_one_sentence(monkeypatch: pytest.MonkeyPa
         Tally(group="bank-a", checker="mysql://localhost/bank")
 
 
-async def test_a_missing_inbox_is_reported_at_start_where_sessions_are_given_too(place: Broker, tmp_path: Path) -> None:
+async def test_a_missing_inbox_is_reported_at_start_where_sessions_are_given_too(
+    memory_broker: Broker, tmp_path: Path
+) -> None:
     """Otherwise the error would show only as each message is dead-lettered."""
 
     def handle(_message: Message, _db: object) -> None:
@@ -136,12 +140,12 @@ async def test_a_missing_inbox_is_reported_at_start_where_sessions_are_given_too
         raise AssertionError("never delivered")
 
     file = tmp_path / "empty.db"
-    with Tally(place.url, inbox=sessionmaker(create_engine(f"sqlite:///{file}"))) as tally:
+    with Tally(memory_broker.url, inbox=sessionmaker(create_engine(f"sqlite:///{file}"))) as tally:
         tally.consumer("transfers", group="bank-b")(handle)
         with pytest.raises(ConfigurationError, match="no table tallymq_inbox"):
             await asyncio.to_thread(tally.start)
     engine = create_async_engine(f"sqlite+aiosqlite:///{file}")
-    async with AsyncTally(place.url, inbox=async_sessionmaker(engine)) as other:
+    async with AsyncTally(memory_broker.url, inbox=async_sessionmaker(engine)) as other:
         other.consumer("transfers", group="bank-b")(handle_async)
         with pytest.raises(ConfigurationError, match="no table tallymq_inbox"):
             await other.start()
@@ -167,13 +171,13 @@ def test_tls_to_a_plaintext_port_is_reported(cluster: Cluster, tmp_path: Path) -
 
 
 async def test_consumers_that_were_never_started_are_named_once_at_the_end(
-    place: Broker, caplog: pytest.LogCaptureFixture
+    memory_broker: Broker, caplog: pytest.LogCaptureFixture
 ) -> None:
     def named() -> int:
         return sum("of late, later were registered and never started" in record.message for record in caplog.records)
 
-    tally = Tally(place.url)
-    other = AsyncTally(place.url)
+    tally = Tally(memory_broker.url)
+    other = AsyncTally(memory_broker.url)
     for client in (tally, other):
         client.consumer("early", group="bank-b")(_nothing)
     await asyncio.to_thread(tally.start)
@@ -193,17 +197,17 @@ def _nothing(_message: Message) -> None:
     pass
 
 
-async def test_a_value_of_another_type_is_refused_where_it_is_given(place: Broker) -> None:
+async def test_a_value_of_another_type_is_refused_where_it_is_given(memory_broker: Broker) -> None:
     for kind in (Tally, AsyncTally):
         with pytest.raises(ConfigurationError, match=r"Write tally://"):
             kind(None)
         for name in ("timeout_s", "shutdown_timeout_s", "check_after_s", "fallback_after_s"):
             with pytest.raises(ConfigurationError, match=f"{name} is a number of seconds, not '5'"):
-                kind(place.url, **{name: "5"})
+                kind(memory_broker.url, **{name: "5"})
         for wrong in (None, "the bank"):
             with pytest.raises(ConfigurationError, match="cluster is the name"):
-                kind(place.url, cluster=wrong)
-        client = kind(place.url)
+                kind(memory_broker.url, cluster=wrong)
+        client = kind(memory_broker.url)
         with pytest.raises(ConfigurationError, match="timeout_s is a number of seconds"):
             client.publish("transfers", 1, timeout_s="5")
         with pytest.raises(ConfigurationError, match=r"Write retry=Retry\("):

@@ -27,49 +27,51 @@ def url(request):
 
 
 @pytest.mark.sample(1, rest="long")
-def test_an_inbox_applies_replayed_messages_only_when_asked(url, name, tmp_path):
+def test_an_inbox_applies_replayed_messages_only_when_asked(url, unique_name, tmp_path):
     with closing(sqlite3.connect(tmp_path / "db")) as db:
         db.executescript(";".join(schema.statements("sqlite")))
     with Tally(url, inbox=f"sqlite:///{tmp_path / 'db'}") as tally:
-        tally.admin.create_topic(name, queues=1, order="key")
-        tally.admin.create_group(name)
+        tally.admin.create_topic(unique_name, queues=1, order="key")
+        tally.admin.create_group(unique_name)
         applied = []
 
-        @tally.consumer(name, group=name, ordered="key")
+        @tally.consumer(unique_name, group=unique_name, ordered="key")
         def apply(message, db):
             applied.append((message.text(), bool(message.replay_epoch)))
 
         def catch_up():
-            wait_for("no lag", lambda: [each.ack_offset for each in tally.admin.describe_group(name).queues] == [3])
+            wait_for(
+                "no lag", lambda: [each.ack_offset for each in tally.admin.describe_group(unique_name).queues] == [3]
+            )
 
         for text in "abc":
-            tally.publish(name, text, key="k")
+            tally.publish(unique_name, text, key="k")
         tally.start()
         catch_up()
-        plan = tally.admin.reset_group(name, name, offset=1, reapply=True, dry_run=True)
+        plan = tally.admin.reset_group(unique_name, unique_name, offset=1, reapply=True, dry_run=True)
         assert (plan.time, plan.replayed, plan.queues[0].target_offset) == (None, 2, 1)
         for options in ({"to": "1h ago"}, {"offset": 1, "reapply": True}, {"to": "earliest"}):
-            assert tally.admin.reset_group(name, name, **options).finished
+            assert tally.admin.reset_group(unique_name, unique_name, **options).finished
             catch_up()
         assert applied == [("a", False), ("b", False), ("c", False), ("b", True), ("c", True)]
-        assert [each.replayed for each in tally.admin.describe_group(name).resets] == [3, 2, 3]
+        assert [each.replayed for each in tally.admin.describe_group(unique_name).resets] == [3, 2, 3]
 
 
-def test_messages_are_found_and_consumed_from_a_time(url, name):
+def test_messages_are_found_and_consumed_from_a_time(url, unique_name):
     with Tally(url) as tally:
-        tally.admin.create_topic(name, queues=2)
-        tally.publish(name, "old", keys=["order-1"])
-        (old,) = tally.admin.find_messages(name, "order-1")
+        tally.admin.create_topic(unique_name, queues=2)
+        tally.publish(unique_name, "old", keys=["order-1"])
+        (old,) = tally.admin.find_messages(unique_name, "order-1")
         since = old.visible_time + timedelta(milliseconds=5)
         wait_for("a later time", lambda: datetime.now(UTC) > since + timedelta(milliseconds=20))
-        tally.publish(name, "order-1", keys=["order-10"])
-        tally.publish(name, "new", key="order-1")
-        assert {each.text() for each in tally.admin.find_messages(name, "order-1")} == {"old", "new"}
-        assert [each.text() for each in tally.admin.find_messages(name, "order-1", since=since)] == ["new"]
+        tally.publish(unique_name, "order-1", keys=["order-10"])
+        tally.publish(unique_name, "new", key="order-1")
+        assert {each.text() for each in tally.admin.find_messages(unique_name, "order-1")} == {"old", "new"}
+        assert [each.text() for each in tally.admin.find_messages(unique_name, "order-1", since=since)] == ["new"]
         got = []
-        tally.consumer(name, group=name, start_at=since)(lambda message: got.append(message.text()))
+        tally.consumer(unique_name, group=unique_name, start_at=since)(lambda message: got.append(message.text()))
         tally.start()
-        wait_for("no lag", lambda: len(got) >= 2 and not tally.admin.describe_group(name).lag)
+        wait_for("no lag", lambda: len(got) >= 2 and not tally.admin.describe_group(unique_name).lag)
         assert sorted(got) == ["new", "order-1"]
 
 

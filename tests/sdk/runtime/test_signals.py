@@ -26,9 +26,9 @@ def calls() -> Iterator[list[str]]:
 
 
 def test_run_ends_calls_the_programs_handler_and_restores_it(
-    place: Broker, calls: list[str], monkeypatch: pytest.MonkeyPatch
+    memory_broker: Broker, calls: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    handler, tally = signal.getsignal(signal.SIGTERM), Tally(place.url)
+    handler, tally = signal.getsignal(signal.SIGTERM), Tally(memory_broker.url)
     monkeypatch.setattr(tally, "start", lambda: signal.raise_signal(signal.SIGTERM))
     tally.run()
     assert (calls, signal.getsignal(signal.SIGTERM)) == (["program"], handler)
@@ -37,13 +37,13 @@ def test_run_ends_calls_the_programs_handler_and_restores_it(
 @pytest.mark.parametrize("new_loop", [asyncio.SelectorEventLoop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("on_loop", [False, True], ids=["signal.signal", "add_signal_handler"])
 def test_async_runs_all_end_and_the_programs_handler_keeps_working(
-    place: Broker, calls: list[str], new_loop: object, on_loop: bool
+    memory_broker: Broker, calls: list[str], new_loop: object, on_loop: bool
 ) -> None:
     async def program() -> None:
         if on_loop:
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, calls.append, "program")
         handler = signal.getsignal(signal.SIGTERM)
-        runs = [asyncio.create_task(AsyncTally(place.url).run()) for _ in range(2)]
+        runs = [asyncio.create_task(AsyncTally(memory_broker.url).run()) for _ in range(2)]
         await until(lambda: signal.getsignal(signal.SIGTERM) is not handler)
         signal.raise_signal(signal.SIGTERM)
         await asyncio.wait_for(asyncio.gather(*runs), DEADLINE_S)

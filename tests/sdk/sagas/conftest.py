@@ -84,7 +84,7 @@ class World:
 
 
 @pytest.fixture
-def world(place, bank):
-    place.stop_clock()
+def world(memory_broker, bank):
+    memory_broker.stop_clock()
     with contextlib.ExitStack() as stack:
-        yield World(place, bank, stack)
+        yield World(memory_broker, bank, stack)

@@ -24,8 +24,8 @@ pytestmark = pytest.mark.usefixtures("clean_environment")
 
 
 @pytest.fixture
-def saga(bare):
-    return lambda *words: bare("saga", *words)
+def saga(bare_cli):
+    return lambda *words: bare_cli("saga", *words)
 
 
 @pytest.fixture

@@ -16,8 +16,10 @@ pytestmark = pytest.mark.sample(1, rest="long")
 
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("mode", ["half", "outbox"])
-async def test_a_transfer_is_credited_or_refunded(kit, place, mode):
-    tally = kit.client(place.url, group="bank", checker=kit.where, inbox=kit.where, mode=mode, compression="zstd")
+async def test_a_transfer_is_credited_or_refunded(kit, memory_broker, mode):
+    tally = kit.client(
+        memory_broker.url, group="bank", checker=kit.where, inbox=kit.where, mode=mode, compression="zstd"
+    )
     steps = [Step("fees", group="bank", compensate="fees.undo"), Step("credits", group="bank")]
     transfer = tally.saga("transfer", steps, concurrency=1, inbox=kit.sessions or kit.where)
 
@@ -49,9 +51,9 @@ async def test_a_transfer_is_credited_or_refunded(kit, place, mode):
         await start(True)
         with pytest.raises(SagaExists):
             await start(True)
-        await place.until_idle(WAIT_S)
-        place.advance(HOUR_S)
-        await place.until_idle(WAIT_S)
+        await memory_broker.until_idle(WAIT_S)
+        memory_broker.advance(HOUR_S)
+        await memory_broker.until_idle(WAIT_S)
     assert kit.bank.ask("SELECT state FROM tallymq_saga ORDER BY state") == [("done",), ("failed",)]
     assert kit.bank.balance() == 1_000 + (-100 + 1 + 10 + 10_000) + (-100 + 1 - 1 + 100)
 

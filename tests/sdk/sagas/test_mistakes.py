@@ -58,8 +58,11 @@ def test_a_start_needs_a_transaction_and_the_table(world):
         world.start()
 
 
-async def test_a_start_that_is_not_awaited_rolls_the_transaction_back(place, path):
-    async with AsyncTally(place.url, group="shop", checker=f"sqlite:///{path}") as tally, aiosqlite.connect(path) as db:
+async def test_a_start_that_is_not_awaited_rolls_the_transaction_back(memory_broker, path):
+    async with (
+        AsyncTally(memory_broker.url, group="shop", checker=f"sqlite:///{path}") as tally,
+        aiosqlite.connect(path) as db,
+    ):
         saga = tally.saga("order", [step("a")])
 
         async def forget():

@@ -62,23 +62,23 @@ def test_a_process_with_only_the_other_callback_hands_the_saga_over(declining):
 
 
 @pytest.mark.parametrize("driver", ONE_EACH)
-def test_the_first_worker_refunds_the_sagas_that_ended_before_it_once(request, tmp_path, place, driver):
+def test_the_first_worker_refunds_the_sagas_that_ended_before_it_once(request, tmp_path, memory_broker, driver):
     bank = bank_of(request, tmp_path, driver)
-    with Tally(place.url, group="shop", checker=bank.url(), inbox=bank.url()) as web:
+    with Tally(memory_broker.url, group="shop", checker=bank.url(), inbox=bank.url()) as web:
         order = web.saga("order", [step("a")], concurrency=1)
         web.consumer("a", group="stock", concurrency=1)(lambda each, _db: raise_if(Decline() if each.json() else None))
         web.start()
         with contextlib.closing(bank.connect()) as db, web.transaction(db) as tx:
             for number in range(3):
                 order.start(tx, number)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert sorted(bank.ask("SELECT state FROM tallymq_saga")) == [("done",), ("failed",), ("failed",)]
-    with Tally(place.url, group="shop", checker=bank.url()) as worker:
+    with Tally(memory_broker.url, group="shop", checker=bank.url()) as worker:
         worker.saga("order", [step("a")], concurrency=1).on_failed(lambda _saga, db: db.cursor().execute(ADD + "1"))
         worker.start()
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
         worker.admin.reset_group("shop", REPLIES, to="earliest", reapply=True)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert bank.balance() == 1_002
     assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == [("failed",)]
 
@@ -114,14 +114,14 @@ def test_an_on_done_that_is_added_beside_on_failed_does_not_run_for_old_sagas(wo
     assert (world.progress.state, world.ends) == ("done", [])
 
 
-def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare):
+def test_a_forgotten_callback_is_neither_awaited_nor_run_late(declining, bare_cli):
     words = ["saga", "forget-callback", "on_failed", f"sqlite:///{declining.shop_path}", "-o", "json"]
     words += ["--group", "shop", "--name", "order"]
     deploy(declining, "failed").close()
-    assert bare(*words).data == {"deleted": 1}
+    assert bare_cli(*words).data == {"deleted": 1}
     with deploy(declining):
         declining.start()
-    assert bare(*words).data == {"deleted": 1}
+    assert bare_cli(*words).data == {"deleted": 1}
     deploy(declining, "failed")
     assert (declining.progress.state, declining.ends) == ("failed", [])
 
@@ -152,13 +152,13 @@ def test_without_the_barrier_table_on_done_runs_late_unless_it_was_added_later(w
     assert (world.ends, world.progress.has_skipped) == (ends, False)
 
 
-def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bare):
+def test_a_callback_that_only_the_timeline_notes_can_be_forgotten(declining, bare_cli):
     ask(declining.shop_path, "ALTER TABLE tallymq_barrier RENAME TO hidden")
     with deploy(declining):
         declining.start()
     ask(declining.shop_path, "ALTER TABLE hidden RENAME TO tallymq_barrier")
     words = ["on_failed", f"sqlite:///{declining.shop_path}", "--group", "shop", "--name", "order", "-o", "json"]
-    assert bare("saga", "forget-callback", *words).data == {"deleted": 1}
+    assert bare_cli("saga", "forget-callback", *words).data == {"deleted": 1}
     deploy(declining, "failed")
     assert declining.ends == []
 

@@ -33,10 +33,10 @@ def prune_both(world):
 
 
 @pytest.mark.parametrize("driver", ONE_EACH)
-def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(request, tmp_path, place, driver):
+def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(request, tmp_path, memory_broker, driver):
     bank = bank_of(request, tmp_path, driver)
     calls = []
-    with Tally(place.url, group="shop", checker=bank.url(), inbox=bank.url()) as tally:
+    with Tally(memory_broker.url, group="shop", checker=bank.url(), inbox=bank.url()) as tally:
         order, waiting = (
             tally.saga("order", [step("a")], concurrency=1),
             tally.saga("other", [step("b")], concurrency=1),
@@ -51,14 +51,14 @@ def test_finished_sagas_and_old_barriers_go_and_a_replay_still_does_nothing(requ
         with contextlib.closing(bank.connect()) as db, tally.transaction(db) as tx:
             order.start(tx, 1, id="finished")
             waiting.start(tx, 1, id="running")
-        place.wait_until_idle(WAIT_S)
-        assert prune(tally, place, bank.url(), dry_run=True) == prune(tally, place, bank.url()) == 4
+        memory_broker.wait_until_idle(WAIT_S)
+        assert prune(tally, memory_broker, bank.url(), dry_run=True) == prune(tally, memory_broker, bank.url()) == 4
         assert (bank.ask("SELECT saga_id FROM tallymq_saga"), bank.ask(BARRIERS)) == ([("running",)], [])
         assert bank.ask("SELECT state FROM tallymq_barrier WHERE consumer_group = 'shop'") == []
         tally.admin.reset_group("stock", "a", to="earliest", reapply=True)
-        place.wait_until_idle(WAIT_S)
+        memory_broker.wait_until_idle(WAIT_S)
     assert (bank.balance(), bank.ask(BARRIERS), calls) == (900, [], [1])
-    assert [letter.reason[:14] for letter in place.dead_letters("a", "stock")] == ["barrier pruned"]
+    assert [letter.reason[:14] for letter in memory_broker.dead_letters("a", "stock")] == ["barrier pruned"]
 
 
 @pytest.mark.long

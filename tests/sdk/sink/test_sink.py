@@ -257,7 +257,7 @@ def test_batches_that_lock_rows_in_opposite_orders_all_commit(shop):
 
 
 @every_dialect
-def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
+def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare_cli):
     cases = [
         ((), "either --sql or --into"),
         (("--sql", "UPDATE wallet SET typo = :a"), "typo"),
@@ -275,7 +275,7 @@ def test_a_wrong_argument_is_named_before_the_group_is_joined(shop, bare):
         shop.do("ALTER TABLE item ENGINE = MyISAM")
         cases.append((("--into", "item"), "cannot roll back"))
     for arguments, error in cases:
-        ran = bare("--server", f"127.0.0.1:{free_port()}", "sink", "t", shop.url, "--group", "g", *arguments)
+        ran = bare_cli("--server", f"127.0.0.1:{free_port()}", "sink", "t", shop.url, "--group", "g", *arguments)
         assert (ran.code, error in ran.err) == (Exit.USAGE, True), ran.err
         assert "never started" not in ran.err
 

@@ -76,7 +76,7 @@ def test_each_primary_decides_what_the_one_before_it_left(cluster, topic, pair):
     assert "group" not in {each.check for each in examine(pair.books.url())}
 
 
-def test_doctor_prints_the_command_for_a_primary_that_still_replicates(cluster, topic, pair, bare):
+def test_doctor_prints_the_command_for_a_primary_that_still_replicates(cluster, topic, pair, bare_cli):
     run(pair.books, lineage.heartbeat("mysql"))
     pair.switch(is_circular=True)
     leave_in_doubt(cluster, topic, pair.books, commits=False)
@@ -86,5 +86,5 @@ def test_doctor_prints_the_command_for_a_primary_that_still_replicates(cluster, 
         tally.start()
         (finding,) = wait_for("the finding", lambda: [each for each in examine(url) if each.check == "group"])
         assert "failback" in finding.problem
-        assert bare(*re.search(r"transaction adopt \w+", finding.fix)[0].split(), url, "--yes").code == Exit.OK
+        assert bare_cli(*re.search(r"transaction adopt \w+", finding.fix)[0].split(), url, "--yes").code == Exit.OK
         assert wait_decided(cluster, topic).state == ROLLED_BACK

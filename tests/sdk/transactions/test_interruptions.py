@@ -31,15 +31,15 @@ def assert_decided(place, path, messages_per_debit=1):
 
 
 @pytest.fixture
-def tally(place, path):
-    with Tally(place.url, service="bank", database=f"sqlite:///{path}") as made:
+def tally(memory_broker, path):
+    with Tally(memory_broker.url, service="bank", database=f"sqlite:///{path}") as made:
         made.declare_topic("transfers")
         made.start()
         yield made
 
 
 @pytest.mark.parametrize("count", [1, 2])
-def test_an_interrupted_block_leaves_nothing_open(tally, place, path, count):
+def test_an_interrupted_block_leaves_nothing_open(tally, memory_broker, path, count):
     for interruption in interruptions("finish"):
         with closing(sqlite3.connect(path, timeout=DEADLINE_S)) as db:
             with interruption, tally.transaction(db) as tx:
@@ -47,11 +47,11 @@ def test_an_interrupted_block_leaves_nothing_open(tally, place, path, count):
                 for _ in range(count):
                     tx.publish("transfers", 1)
             assert not db.in_transaction
-        assert_decided(place, path, count)
+        assert_decided(memory_broker, path, count)
 
 
 @pytest.mark.parametrize("is_session", [False, True], ids=["connection", "session"])
-def test_an_interrupted_guard_leaves_no_hook_and_no_debit(tally, place, path, is_session):
+def test_an_interrupted_guard_leaves_no_hook_and_no_debit(tally, memory_broker, path, is_session):
     engine = create_engine(f"sqlite:///{path}")
     debit = text(DEBIT) if is_session else DEBIT
     with closing(sessionmaker(engine)() if is_session else sqlite3.connect(path, timeout=DEADLINE_S)) as db:
@@ -67,10 +67,10 @@ def test_an_interrupted_guard_leaves_no_hook_and_no_debit(tally, place, path, is
             assert balance(path) == 999 - earlier_debits
     engine.dispose()
     assert earlier_debits > 0
-    assert place.messages("transfers") == []
+    assert memory_broker.messages("transfers") == []
 
 
-def test_an_interrupted_session_leaves_nothing_open(tally, place, path):
+def test_an_interrupted_session_leaves_nothing_open(tally, memory_broker, path):
     engine = create_engine(f"sqlite:///{path}")
     sessions = sessionmaker(engine)
     tally.bind(sessions)
@@ -79,12 +79,12 @@ def test_an_interrupted_session_leaves_nothing_open(tally, place, path):
             session.execute(text(DEBIT))
             tally.publish(session, "transfers", 1)
             session.commit()
-        assert_decided(place, path)
+        assert_decided(memory_broker, path)
     engine.dispose()
 
 
 @pytest.mark.parametrize("is_session", [False, True], ids=["block", "session"])
-async def test_a_cancelled_commit_leaves_nothing_open(place, path, is_session):
+async def test_a_cancelled_commit_leaves_nothing_open(memory_broker, path, is_session):
     engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
     sessions = async_sessionmaker(engine)
 
@@ -98,20 +98,20 @@ async def test_a_cancelled_commit_leaves_nothing_open(place, path, is_session):
                 await db.execute(DEBIT)
                 tx.publish("transfers", 1)
 
-    async with AsyncTally(place.url, service="bank", database=f"sqlite:///{path}") as tally:
+    async with AsyncTally(memory_broker.url, service="bank", database=f"sqlite:///{path}") as tally:
         tally.bind(sessions)
         await tally.start()
         for turns in itertools.count():
             async with sessions() if is_session else aiosqlite.connect(path) as db:
-                stored = len(place.transactions())
+                stored = len(memory_broker.transactions())
                 sending = asyncio.create_task(send(db))
-                while len(place.transactions()) == stored and not sending.done():  # noqa: ASYNC110 - counts turns
+                while len(memory_broker.transactions()) == stored and not sending.done():  # noqa: ASYNC110 - counts turns
                     await asyncio.sleep(0)
                 for _ in range(turns if turns < 20 else 2 ** (turns - 15)):
                     await asyncio.sleep(0)
                 sending.cancel()
                 await asyncio.wait([sending])
-            await asyncio.to_thread(assert_decided, place, path)
+            await asyncio.to_thread(assert_decided, memory_broker, path)
             if not sending.cancelled():
                 break
         await sending

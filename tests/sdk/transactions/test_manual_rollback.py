@@ -66,35 +66,35 @@ async def awaiting(kit: Kit, tally: Any, goes_on: bool) -> None:
 
 
 @pytest.mark.parametrize("goes_on", [True, False])
-async def test_a_manual_rollback_sends_nothing(kit: Kit, place: Broker, goes_on: bool) -> None:
-    async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
+async def test_a_manual_rollback_sends_nothing(kit: Kit, memory_broker: Broker, goes_on: bool) -> None:
+    async with Running(kit.client(memory_broker.url, group="bank-a", checker=kit.where), kit) as tally:
         with pytest.raises(ConfigurationError, match=r"ended before its block|rollback\(\).* was not run"):
             await (awaiting(kit, tally, goes_on) if kit.is_async else asyncio.to_thread(blocking, kit, tally, goes_on))
         assert kit.bank.ask("SELECT balance FROM account WHERE id = 'it'") == [(1_000,)]
         assert kit.bank.ask("SELECT * FROM tallymq_txn") == []
         # With psycopg, the insert of the marker reveals the rollback, after the half message was stored.
-        await asyncio.to_thread(place.wait_until_idle, WAIT_S)
-        assert [each.state for each in place.transactions()] in ([], ["rolled back"])
+        await asyncio.to_thread(memory_broker.wait_until_idle, WAIT_S)
+        assert [each.state for each in memory_broker.transactions()] in ([], ["rolled back"])
         await kit.transfer(tally)
-    assert len(place.messages("transfers")) == 1
+    assert len(memory_broker.messages("transfers")) == 1
 
 
 @pytest.mark.parametrize("kit", ["sqlalchemy-session-pysqlite"], indirect=True)
 @pytest.mark.parametrize("guard", [True, False])
-async def test_an_invalidated_session_sends_nothing(kit, place, monkeypatch, guard):
+async def test_an_invalidated_session_sends_nothing(kit, memory_broker, monkeypatch, guard):
     """It drops its connection without a rollback."""
     monkeypatch.setattr(Kit, "client", partialmethod(Kit.client, guard=guard))
     monkeypatch.setattr(adapters, "roll_back", lambda session: session.invalidate())
-    await test_a_manual_rollback_sends_nothing(kit, place, goes_on=True)
+    await test_a_manual_rollback_sends_nothing(kit, memory_broker, goes_on=True)
 
 
 @pytest.mark.needs_postgres
 @pytest.mark.parametrize("autocommit", [True, False])
 def test_the_isolation_can_still_be_chosen_in_the_block(
-    request: pytest.FixtureRequest, tmp_path: Path, place: Broker, autocommit: bool
+    request: pytest.FixtureRequest, tmp_path: Path, memory_broker: Broker, autocommit: bool
 ) -> None:
     bank = bank_of(request, tmp_path, "psycopg")
-    with Tally(place.url, group="bank-a", checker=bank.url()) as tally:
+    with Tally(memory_broker.url, group="bank-a", checker=bank.url()) as tally:
         for is_pipelined in (False, True):
             with psycopg.connect(bank.url(), autocommit=autocommit) as connection:
                 pipeline = connection.pipeline() if is_pipelined else contextlib.nullcontext()
@@ -102,7 +102,7 @@ def test_the_isolation_can_still_be_chosen_in_the_block(
                     connection.execute("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE")
                     connection.execute(adapters.SUBTRACT)
                     tx.publish("transfers", 100)
-    assert (bank.balance(), len(place.messages("transfers"))) == (800, 2)
+    assert (bank.balance(), len(memory_broker.messages("transfers"))) == (800, 2)
 
 
 @pytest.mark.needs_postgres

@@ -85,16 +85,16 @@ def test_a_copy_of_a_file_does_not_roll_back_the_originals_commit(cluster, topic
     copy_stays_out(cluster, topic, adapters.sqlite_bank(path), adapters.sqlite_bank(copy))
 
 
-def test_a_renamed_file_decides_after_the_command_that_doctor_and_the_log_name(cluster, topic, path, bare, caplog):
+def test_a_renamed_file_decides_after_the_command_that_doctor_and_the_log_name(cluster, topic, path, bare_cli, caplog):
     leave_in_doubt(cluster, topic, adapters.sqlite_bank(path), commits=False)
     url = adapters.sqlite_bank(shutil.move(path, f"{path}.renamed")).url()
     with Tally(cluster.url, group=topic, checker=url) as tally:
         tally.start()
         (command,) = wait_for("the finding", lambda: re.findall(r"transaction adopt \w+", str(examine(url))))
         assert command in caplog.text
-        assert bare("transaction", "adopt", "1" * 32, url, "--yes").code == Exit.USAGE
-        assert bare(*command.split(), url).code == Exit.USAGE
-        assert bare(*command.split(), url, "--yes").code == Exit.OK
+        assert bare_cli("transaction", "adopt", "1" * 32, url, "--yes").code == Exit.USAGE
+        assert bare_cli(*command.split(), url).code == Exit.USAGE
+        assert bare_cli(*command.split(), url, "--yes").code == Exit.OK
         assert wait_decided(cluster, topic).state == ROLLED_BACK
     assert "group" not in {each.check for each in examine(url)}
 
@@ -194,9 +194,9 @@ def test_no_row_enters_a_tenants_outbox_before_the_checker_has_answered(cluster,
 
 
 @on_postgres
-def test_a_locked_table_of_key_locks_does_not_use_up_the_timeout_of_a_start(place, books, monkeypatch):
+def test_a_locked_table_of_key_locks_does_not_use_up_the_timeout_of_a_start(memory_broker, books, monkeypatch):
     monkeypatch.setattr(tables.probe, "__defaults__", (None,))
-    with Tally(place.url, inbox=books.url(), timeout_s=2) as tally, psycopg.connect(books.url()) as other:
+    with Tally(memory_broker.url, inbox=books.url(), timeout_s=2) as tally, psycopg.connect(books.url()) as other:
         other.execute("LOCK tallymq_turn")
         tally.admin.create_topic("ordered", order="key")
         tally.consumer("ordered", group="g")(lambda _message, db: db.execute(SUBTRACT))

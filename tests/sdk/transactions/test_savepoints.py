@@ -16,8 +16,8 @@ kit = kit_fixture(ALL_ADAPTERS)
 
 
 @only("sqlalchemy-asyncsession-psycopg")
-async def test_what_was_published_in_a_savepoint_goes_with_it(kit, place):
-    async with Running(kit.client(place.url, group="bank-a", checker=kit.where), kit) as tally:
+async def test_what_was_published_in_a_savepoint_goes_with_it(kit, memory_broker):
+    async with Running(kit.client(memory_broker.url, group="bank-a", checker=kit.where), kit) as tally:
         async with kit.sessions.begin() as session:
             await session.execute(text(SUBTRACT))
             await tally.publish(session, "transfers", "before")
@@ -29,8 +29,8 @@ async def test_what_was_published_in_a_savepoint_goes_with_it(kit, place):
             async with session.begin_nested():
                 await tally.publish(session, "transfers", "within another")
             await tally.publish(session, "transfers", "after")
-        await place.until_idle(WAIT_S)
-        sent = {message.text() for message in place.messages("transfers")}
+        await memory_broker.until_idle(WAIT_S)
+        sent = {message.text() for message in memory_broker.messages("transfers")}
         assert sent == {"before", "within another", "after"}
-        assert {each.state for each in place.transactions()} == {"committed"}
+        assert {each.state for each in memory_broker.transactions()} == {"committed"}
     assert kit.bank.balance() == 900

@@ -51,23 +51,23 @@ def carried(connection: "psycopg.Connection[tuple[object, ...]]") -> str:
     return drive(PsycopgAdapter(), connection, status.current())
 
 
-async def test_checks_are_answered_without_a_table(kit: Kit, place: Broker) -> None:
-    tally = kit.client(place.url, group="bank-a", checker=kit.where, check_by="pg_xact_status")
+async def test_checks_are_answered_without_a_table(kit: Kit, memory_broker: Broker) -> None:
+    tally = kit.client(memory_broker.url, group="bank-a", checker=kit.where, check_by="pg_xact_status")
     if kit.sessions is not None:
         tally.bind(kit.sessions)
     await start(tally)
     for step in ("prepared", "database_commit"):
-        place.crash_after(step)
+        memory_broker.crash_after(step)
         with pytest.raises(SimulatedCrash):
             await kit.transfer(tally)
     await kit.transfer(tally)
-    place.advance(6.1)
-    await place.until_idle(WAIT_S)
-    found = sorted((each.state, each.decided_by) for each in place.transactions())
+    memory_broker.advance(6.1)
+    await memory_broker.until_idle(WAIT_S)
+    found = sorted((each.state, each.decided_by) for each in memory_broker.transactions())
     assert found == [("committed", "call"), ("committed", "check"), ("rolled back", "check")]
     assert kit.bank.balance() == 800
     # Consumers do not see the headers that only checks need.
-    assert [set(message.headers) for message in place.messages("transfers")] == [{"content-type"}] * 2
+    assert [set(message.headers) for message in memory_broker.messages("transfers")] == [{"content-type"}] * 2
     await close(tally)
 
 
@@ -146,33 +146,33 @@ async def test_another_system_another_timeline_and_nonsense_are_not_known(bank: 
     assert await checker.outcomes_of({ID: f"{system}/{timeline}/{since}/{number}"}) == {ID: True}
 
 
-def test_clients_that_look_for_markers_are_of_another_group(place: Broker, bank: Bank) -> None:
-    by_status = Tally(place.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status")
-    by_marker = Tally(place.url, group="bank-a", checker=bank.url())
+def test_clients_that_look_for_markers_are_of_another_group(memory_broker: Broker, bank: Bank) -> None:
+    by_status = Tally(memory_broker.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status")
+    by_marker = Tally(memory_broker.url, group="bank-a", checker=bank.url())
     assert by_status.settings.group != by_marker.settings.group == "bank-a"
 
 
-def test_it_is_for_postgresql_with_a_checker(place: Broker, tmp_path: Path) -> None:
+def test_it_is_for_postgresql_with_a_checker(memory_broker: Broker, tmp_path: Path) -> None:
     for options in ({"check_by": "xid"}, {"check_by": "pg_xact_status"}):
         with pytest.raises(ConfigurationError, match="check_by"):
-            Tally(place.url, group="bank-a", **options)
+            Tally(memory_broker.url, group="bank-a", **options)
     bank = adapters.sqlite_bank(tmp_path / "bank.db")
     bank.prepare()
     with (
-        Tally(place.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status") as tally,
+        Tally(memory_broker.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status") as tally,
         pytest.raises(ConfigurationError, match="PostgreSQL"),
     ):
         tally.start()
 
 
-async def test_a_manual_half_message_is_still_decided_manually(bank: Bank, place: Broker) -> None:
-    with Tally(place.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status") as tally:
+async def test_a_manual_half_message_is_still_decided_manually(bank: Bank, memory_broker: Broker) -> None:
+    with Tally(memory_broker.url, group="bank-a", checker=bank.url(), check_by="pg_xact_status") as tally:
         half = await asyncio.to_thread(tally.prepare, "transfers", "by hand")
-        place.advance(6.1)
-        await place.until_idle(WAIT_S)
-        assert len(place.in_doubt()) == 1
+        memory_broker.advance(6.1)
+        await memory_broker.until_idle(WAIT_S)
+        assert len(memory_broker.in_doubt()) == 1
         del half
-        place.advance(60)
-        await place.until_idle(WAIT_S)
-        seen: list[Message] = place.messages("transfers")
-        assert (seen, [each.state for each in place.transactions()]) == ([], ["rolled back"])
+        memory_broker.advance(60)
+        await memory_broker.until_idle(WAIT_S)
+        seen: list[Message] = memory_broker.messages("transfers")
+        assert (seen, [each.state for each in memory_broker.transactions()]) == ([], ["rolled back"])

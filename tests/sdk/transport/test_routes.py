@@ -276,9 +276,9 @@ async def test_a_message_after_a_long_pause_needs_no_route_lookup(
 
 
 async def test_a_found_topic_evicted_from_the_cache_is_not_reported_as_unknown(
-    place: Broker, monkeypatch: pytest.MonkeyPatch
+    memory_broker: Broker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    place.create_topic("a", 1)
+    memory_broker.create_topic("a", 1)
     asked: list[Routes] = []
     ask = Routes.refresh
 
@@ -289,7 +289,7 @@ async def test_a_found_topic_evicted_from_the_cache_is_not_reported_as_unknown(
             # Simulate another caller that waited for the same reply and ran first.
             self.forget_topic("a")
 
-    async with AsyncTally(place.url) as tally:
+    async with AsyncTally(memory_broker.url) as tally:
         routes = (await tally._opened()).engine.routes
         monkeypatch.setattr(Routes, "refresh", ask_and_forget)
         assert len(await routes.queue_shards("a", asyncio.get_running_loop().time() + 60)) == 1

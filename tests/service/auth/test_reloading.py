@@ -96,26 +96,28 @@ SPOILERS = {
 
 
 @pytest.mark.parametrize("reason", SPOILERS)
-async def test_unusable_peer_files_are_not_loaded_and_are_logged_once(made, reason):
-    files, used = made.issue("node-1"), []
+async def test_unusable_peer_files_are_not_loaded_and_are_logged_once(authority, reason):
+    files, used = authority.issue("node-1"), []
     trusted = files.ca.read_bytes()
     reloader = Reloader(load(None, {}, as_peer(files)))
     reloader.peer.add(lambda: serial_of(files), used.append)
-    SPOILERS[reason](made, files)
+    SPOILERS[reason](authority, files)
     with capture_logs() as logs:
         for _ in range(3):
             await reloader.peer.poll()
     assert [reason in each["reason"] for each in logs] == [True], logs
     assert (used, reloader.peer.is_rejected) == ([], True)
     files.ca.write_bytes(trusted)
-    made.issue("node-1")
+    authority.issue("node-1")
     await reloader.peer.poll(is_requested=True)
     assert (used, reloader.peer.is_rejected) == ([serial_of(files)], False)
 
 
-async def test_peers_connect_once_both_ends_use_the_same_ca(tmp_path, made):
+async def test_peers_connect_once_both_ends_use_the_same_ca(tmp_path, authority):
     both, other = peers.members("n1", "n2"), Authority(tmp_path / "other")
-    nodes = [peers.Node(peers.settings_of(name, both, ca.issue(name))) for name, ca in (("n1", made), ("n2", other))]
+    nodes = [
+        peers.Node(peers.settings_of(name, both, ca.issue(name))) for name, ca in (("n1", authority), ("n2", other))
+    ]
     async with peers.running(*nodes):
         await until(lambda: nodes[1].links.handshakes_failed)
         new = Authority(tmp_path / "new")
@@ -126,9 +128,9 @@ async def test_peers_connect_once_both_ends_use_the_same_ca(tmp_path, made):
 
 
 @pytest.mark.usefixtures("quick")
-async def test_both_client_ports_follow_a_key_and_then_its_certificate(tmp_path, made):
-    files, client, new = made.issue("node-1"), made.issue("ann"), made.issue("node-1", "new", days=30)
-    async with running(tmp_path, instant=True, **as_server(files, client_ca=made.path)) as node:
+async def test_both_client_ports_follow_a_key_and_then_its_certificate(tmp_path, authority):
+    files, client, new = authority.issue("node-1"), authority.issue("ann"), authority.issue("node-1", "new", days=30)
+    async with running(tmp_path, instant=True, **as_server(files, client_ca=authority.path)) as node:
         ports, old = (node.node.address.port, urlsplit(node.node.api_url).port), serial_of(files)
         (before_s,) = shown(node)["tallymq_certificate_expiry_timestamp_seconds"]
         shutil.copyfile(new.key, files.key)
@@ -139,7 +141,7 @@ async def test_both_client_ports_follow_a_key_and_then_its_certificate(tmp_path,
         assert [await presented(port, client) for port in ports * 2] == [serial_of(new)] * 4
         (after_s,) = shown(node)["tallymq_certificate_expiry_timestamp_seconds"]
         assert round((after_s - before_s) / 86_400) == 28
-        made.issue("node-1", days=-1)
+        authority.issue("node-1", days=-1)
         await until(lambda: holding(node))
         assert await presented(ports[0], client) == serial_of(new)
 
@@ -166,10 +168,10 @@ async def test_a_swapped_directory_link_replaces_the_certificate_and_the_client_
 
 
 @pytest.mark.usefixtures("quick")
-async def test_tokens_and_signatures_follow_a_new_ca(tmp_path, made):
-    files = made.issue("node-1")
-    async with running(tmp_path, instant=True, peer_ca_key=str(made.key_path), **as_peer(files)) as node:
-        admin, new = node.node.parts.admin, Authority(made.folder)
+async def test_tokens_and_signatures_follow_a_new_ca(tmp_path, authority):
+    files = authority.issue("node-1")
+    async with running(tmp_path, instant=True, peer_ca_key=str(authority.key_path), **as_peer(files)) as node:
+        admin, new = node.node.parts.admin, Authority(authority.folder)
         new.issue("node-1")
         await until(lambda: admin.membership.identity.authority == fingerprint_of(new.certificate))
         await until(lambda: admin.joining.authority.certificate == new.certificate)
@@ -177,10 +179,10 @@ async def test_tokens_and_signatures_follow_a_new_ca(tmp_path, made):
 
 
 @pytest.mark.usefixtures("quick")
-async def test_a_gateway_and_a_client_move_to_a_new_ca_with_their_node(tmp_path, made):
-    files, own, ann = made.issue("node-1"), made.issue("gateway-1", is_gateway=True), made.issue("ann")
-    for_node = as_peer(files) | as_server(files, client_ca=made.path)
-    for_gateway = as_peer(own) | as_server(own, client_ca=made.path)
+async def test_a_gateway_and_a_client_move_to_a_new_ca_with_their_node(tmp_path, authority):
+    files, own, ann = authority.issue("node-1"), authority.issue("gateway-1", is_gateway=True), authority.issue("ann")
+    for_node = as_peer(files) | as_server(files, client_ca=authority.path)
+    for_gateway = as_peer(own) | as_server(own, client_ca=authority.path)
     async with (
         running(tmp_path, instant=True, **for_node) as node,
         linked(node.node.address, **for_gateway) as front,
@@ -189,7 +191,7 @@ async def test_a_gateway_and_a_client_move_to_a_new_ca_with_their_node(tmp_path,
         gateway, other = front.gateway, Authority(tmp_path / "other")
         reloaders = (node.node.reloader, gateway.reloader)
         before = [dict(each.expiry_ms) for each in reloaders]
-        shutil.copyfile(other.path, made.path)
+        shutil.copyfile(other.path, authority.path)
         install(other.issue("node-1", days=30), files)
         install(other.issue("gateway-1", days=30, is_gateway=True), own)
         install(other.issue("ann"), ann)

@@ -65,10 +65,10 @@ def test_certificates_are_revoked_up_to_when_their_node_left(history, stage, bef
     assert revocations_of([node], operations[::-1]).get("n") == expected
 
 
-def test_a_successor_is_known_by_its_key_or_by_a_later_certificate(made):
-    old, other = der_of(made.issue("n")), der_of(made.issue("m"))
+def test_a_successor_is_known_by_its_key_or_by_a_later_certificate(authority):
+    old, other = der_of(authority.issue("n")), der_of(authority.issue("m"))
     revoked = Revocations({"n": Revocation(HOUR_AGO_MS)})
-    assert [revoked.is_revoked(each) for each in (old, other, der_of(made.issue("n", age_days=0)))] == [1, 0, 0]
+    assert [revoked.is_revoked(each) for each in (old, other, der_of(authority.issue("n", age_days=0)))] == [1, 0, 0]
     key = key_digest_of(x509.load_der_x509_certificate(old).public_key())
     joined = Revocations({"n": Revocation(HOUR_AGO_MS, key)})
     assert not joined.is_revoked(old)
@@ -81,21 +81,23 @@ async def test_a_node_loads_revocations_although_a_restore_left_no_operations(tm
         assert node.node.parts.cluster.revocations.covers("n", 0)
 
 
-def test_backdating_does_not_count_as_age(made):
+def test_backdating_does_not_count_as_age(authority):
     before_ms = int(time.time()) * 1_000
-    own = certificates.leaf(made.certificate, made.key, ec.generate_private_key(ec.SECP256R1()).public_key(), "n", ())
+    own = certificates.leaf(
+        authority.certificate, authority.key, ec.generate_private_key(ec.SECP256R1()).public_key(), "n", ()
+    )
     assert before_ms <= issue_time_ms(own.public_bytes(Encoding.PEM)) <= time.time() * 1_000
     assert issue_time_ms(b"damaged") == 0
 
 
 @pytest.mark.parametrize("gone", ["n1", "n2"])
-async def test_a_revoked_peer_is_dropped_and_refused_until_it_has_a_new_certificate(made, gone):
+async def test_a_revoked_peer_is_dropped_and_refused_until_it_has_a_new_certificate(authority, gone):
     class Trusting(EmptyRoster):
         def is_newcomer(self, greeting):
             return True
 
     both = peers.members("n1", "n2")
-    nodes = {name: peers.Node(peers.settings_of(name, both, made.issue(name))) for name in ("n1", "n2")}
+    nodes = {name: peers.Node(peers.settings_of(name, both, authority.issue(name))) for name in ("n1", "n2")}
     removed, (member,) = nodes.pop(gone), nodes.values()
     member.links.roster, revoked = Trusting(), Revocations({gone: Revocation(HOUR_AGO_MS)})
     async with peers.running(member, removed):
@@ -105,22 +107,22 @@ async def test_a_revoked_peer_is_dropped_and_refused_until_it_has_a_new_certific
         member.links.revoke(revoked.is_revoked, leaving=())
         await until(lambda: member.links.refused_count)
         assert member.ear.connections == [f"+{gone}", f"-{gone}"]
-    member, successor = peers.Node(member.settings), peers.settings_of(gone, both, made.issue(gone, age_days=0))
+    member, successor = peers.Node(member.settings), peers.settings_of(gone, both, authority.issue(gone, age_days=0))
     member.links.revoke(revoked.is_revoked, leaving=())
     async with peers.running(member, peers.Node(successor)):
         await until(lambda: member.links.connected)
 
 
 @pytest.mark.parametrize("is_shared", [True, False])
-async def test_a_removed_node_is_no_client_of_a_node_or_a_gateway(tmp_path, made, is_shared):
-    clients = made if is_shared else type(made)(tmp_path / "clients")
+async def test_a_removed_node_is_no_client_of_a_node_or_a_gateway(tmp_path, authority, is_shared):
+    clients = authority if is_shared else type(authority)(tmp_path / "clients")
     server = as_server(clients.issue("server"), client_ca=clients.path)
     old, new = clients.issue("node-2"), clients.issue("node-2", "new", age_days=0)
     upstream = clients.issue("upstream")
-    for_gateway = as_peer(made.issue("gateway-1", is_gateway=True)) | server | {"upstream_ca": str(clients.path)}
+    for_gateway = as_peer(authority.issue("gateway-1", is_gateway=True)) | server | {"upstream_ca": str(clients.path)}
     for_gateway |= {"upstream_certificate": str(upstream.certificate), "upstream_key": str(upstream.key)}
     async with (
-        running(tmp_path, instant=True, **as_peer(made.issue("node-1")), **server) as node,
+        running(tmp_path, instant=True, **as_peer(authority.issue("node-1")), **server) as node,
         linked(node.node.address, **for_gateway) as front,
     ):
         node.node.parts.cluster.revocations = Revocations({"node-2": Revocation(HOUR_AGO_MS)})
@@ -132,10 +134,10 @@ async def test_a_removed_node_is_no_client_of_a_node_or_a_gateway(tmp_path, made
 
 
 @pytest.mark.long
-async def test_a_gateway_does_not_link_to_a_revoked_node(tmp_path, made):
+async def test_a_gateway_does_not_link_to_a_revoked_node(tmp_path, authority):
     async with (
-        running(tmp_path, instant=True, **as_peer(made.issue("node-1"))) as node,
-        linked(node.node.address, **as_peer(made.issue("gateway-1", is_gateway=True))) as front,
+        running(tmp_path, instant=True, **as_peer(authority.issue("node-1"))) as node,
+        linked(node.node.address, **as_peer(authority.issue("gateway-1", is_gateway=True))) as front,
     ):
         node.node.parts.cluster.revocations = Revocations({"node-1": Revocation(HOUR_AGO_MS)})
         await node.create_topic()

@@ -20,16 +20,16 @@ from tests.support.command_line import read_settings
 
 
 @pytest.fixture
-def served(made):
-    with join_server(made) as server:
+def served(authority):
+    with join_server(authority) as server:
         yield server
 
 
 @pytest.fixture
-def config(tmp_path, made, ports, served):
+def config(tmp_path, authority, ports, served):
     folder = tmp_path / "certificates"
     folder.mkdir()
-    (tmp_path / TOKEN_FILE).write_text(token_of(made).text + "\n")
+    (tmp_path / TOKEN_FILE).write_text(token_of(authority).text + "\n")
     values = {"node": "node-4", "joins": True, "data": tmp_path / "data", **ports}
     values |= {key: folder / key for key in ("peer_certificate", "peer_key", "peer_ca")}
     values["members"] = f"node-1={served.address}/{served.address},node-4={ports['listen_peers']}/{ports['listen']}"
@@ -99,9 +99,9 @@ def test_a_token_beside_the_data_of_a_node_is_reported(config, tmp_path, monkeyp
     assert "join-token is ignored" in capsys.readouterr().err
 
 
-def test_the_unit_starts_a_node_that_joined_by_the_printed_command(tmp_path, served, made, ports):
+def test_the_unit_starts_a_node_that_joined_by_the_printed_command(tmp_path, served, authority, ports):
     unit = ["--config", str(tmp_path / "missing.toml"), "--fallback-data", str(tmp_path / "data")]
     with pytest.raises(SettingsError, match=r"missing\.toml"):
         read_settings(unit)
-    run(tmp_path / "data", served.address, token_of(made), ports)
+    run(tmp_path / "data", served.address, token_of(authority), ports)
     assert read_settings(unit).node == "node-4"

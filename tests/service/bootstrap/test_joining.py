@@ -35,11 +35,11 @@ FORMAT = (Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
 
 
 def test_a_machine_that_joined_has_all_that_a_node_needs(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
     data = tmp_path / "new" / "data"
-    with join_server(made) as served:
-        file = run(data, served.address, token_of(made), ports)
+    with join_server(authority) as served:
+        file = run(data, served.address, token_of(authority), ports)
     settings = load(file, {}, {})
     assert (settings.node, settings.cluster, settings.shards, settings.joins) == ("node-4", "bank", 3, True)
     assert (settings.data, settings.heartbeat_ms, settings.free_bytes_min) == (data, 200, 0)
@@ -47,11 +47,11 @@ def test_a_machine_that_joined_has_all_that_a_node_needs(
     assert (str(settings.listen), str(settings.listen_peers)) == (ports["listen"], ports["listen_peers"])
     assert settings.server_certificate == settings.peer_certificate
     assert settings.peer_ca is not None
-    assert settings.peer_ca.read_bytes() == made.path.read_bytes()
+    assert settings.peer_ca.read_bytes() == authority.path.read_bytes()
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in (data / "certificates").iterdir()}
     assert modes == {"node-key.pem": 0o600, "node.pem": 0o644, "ca.pem": 0o644}
     assert stat.S_IMODE(data.stat().st_mode) == 0o700
-    assert token_of(made).text.split(".")[2].encode() not in content(data)
+    assert token_of(authority).text.split(".")[2].encode() not in content(data)
 
 
 def test_a_cluster_without_tls_is_joined_without_a_certificate(tmp_path: Path, ports: dict[str, str]) -> None:
@@ -64,38 +64,38 @@ def test_a_cluster_without_tls_is_joined_without_a_certificate(tmp_path: Path, p
 
 
 def test_nodes_may_speak_tls_where_clients_do_not(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
-    with join_server(made, tls=False) as served:
-        settings = load(run(tmp_path / "data", served.address, token_of(made, tls=False), ports), {}, {})
+    with join_server(authority, tls=False) as served:
+        settings = load(run(tmp_path / "data", served.address, token_of(authority, tls=False), ports), {}, {})
     assert settings.peer_certificate is not None
     assert settings.server_certificate is None
 
 
 def test_another_cluster_never_receives_the_secret(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
     with join_server(other) as served:
         with pytest.raises(JoinFailed, match="another authority; the token was not sent"):
-            run(tmp_path / "data", served.address, token_of(made), ports)
+            run(tmp_path / "data", served.address, token_of(authority), ports)
         assert served.asked == []
         # An impostor can present the real CA's certificate, which is public.
-        served.authority = Authority.open(made.path, made.key_path)
+        served.authority = Authority.open(authority.path, authority.key_path)
         with pytest.raises(JoinFailed, match="no node admitted this one"):
-            run_briefly(tmp_path / "data", served.address, token_of(made), ports)
+            run_briefly(tmp_path / "data", served.address, token_of(authority), ports)
         assert served.asked == []
 
 
 @pytest.mark.parametrize("is_tls", [False, True])
 def test_a_token_for_another_authority_is_never_spent(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], is_tls: bool
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str], is_tls: bool
 ) -> None:
     """The connection is plaintext or trusts a CA from the command line. The token is mistyped or foreign."""
     token = token_of(certificates.Authority(tmp_path / "other"), tls=is_tls)
-    with join_server(made, tls=is_tls) as served:
+    with join_server(authority, tls=is_tls) as served:
         with pytest.raises(JoinFailed, match="another authority; the token was not sent"):
-            run(tmp_path / "data", served.address, token, ports, ClientFiles(ca=made.path if is_tls else None))
+            run(tmp_path / "data", served.address, token, ports, ClientFiles(ca=authority.path if is_tls else None))
         assert served.asked == []
 
 
@@ -108,14 +108,14 @@ def run_briefly(
 
 
 def test_a_given_ca_also_authenticates_the_cluster(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
-    with join_server(made) as served:
+    with join_server(authority) as served:
         with pytest.raises(JoinFailed, match="no node admitted this one"):
-            run_briefly(tmp_path / "data", served.address, token_of(made), ports, ClientFiles(ca=other.path))
+            run_briefly(tmp_path / "data", served.address, token_of(authority), ports, ClientFiles(ca=other.path))
         assert served.asked == []
-        run(tmp_path / "data", served.address, token_of(made), ports, ClientFiles(ca=made.path))
+        run(tmp_path / "data", served.address, token_of(authority), ports, ClientFiles(ca=authority.path))
 
 
 def of_another_key(made: certificates.Authority) -> str:
@@ -151,14 +151,14 @@ def changed(pem: str, found: bytes, other: bytes) -> str:
     ],
 )
 def test_a_reply_for_another_node_is_rejected(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], spoil: str, why: str
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str], spoil: str, why: str
 ) -> None:
     other = certificates.Authority(tmp_path / "other")
     asked: list[admin_pb2.JoinRequest]
 
     def spoiled(reply: admin_pb2.JoinReply) -> None:
         key = SigningRequest.parse(asked[0].certificate_request.encode()).public_key
-        own, strange = (Authority.open(each.path, each.key_path) for each in (made, other))
+        own, strange = (Authority.open(each.path, each.key_path) for each in (authority, other))
         if spoil == "another authority":
             reply.authority = other.path.read_text()
         elif spoil == "an unreadable authority":
@@ -168,28 +168,28 @@ def test_a_reply_for_another_node_is_rejected(
         elif spoil in CHANGED:
             reply.certificate = changed(reply.certificate, *CHANGED[spoil])
         elif spoil == "another key":
-            reply.certificate = of_another_key(made)
+            reply.certificate = of_another_key(authority)
         elif spoil == "another name":
             reply.certificate = own.sign(SigningRequest("node-1", key), [], "tallymq").decode()
         else:
             reply.certificate = strange.sign(SigningRequest("node-4", key), [], "tallymq").decode()
 
-    with join_server(made) as served:
+    with join_server(authority) as served:
         asked, served.spoil = served.asked, spoiled
         with pytest.raises(JoinFailed, match=why):
-            run(tmp_path / "data", served.address, token_of(made), ports)
+            run(tmp_path / "data", served.address, token_of(authority), ports)
         assert not JoiningFiles(tmp_path / "data").has_joined
         served.spoil = lambda reply: None
-        assert run(tmp_path / "data", served.address, token_of(made), ports).is_file()
+        assert run(tmp_path / "data", served.address, token_of(authority), ports).is_file()
 
 
 def test_redirects_are_followed_and_transient_errors_retried(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
-    with join_server(made) as follower, join_server(made) as leader:
+    with join_server(authority) as follower, join_server(authority) as leader:
         follower.refusals = [Refuse("NOT_LEADER", leader.address)] * 9
         leader.refusals = [Refuse("SHUTTING_DOWN"), Bare(grpc.StatusCode.UNAVAILABLE)]
-        run(tmp_path / "data", f"127.0.0.1:{free_port()},{follower.address}", token_of(made), ports)
+        run(tmp_path / "data", f"127.0.0.1:{free_port()},{follower.address}", token_of(authority), ports)
     assert len(leader.asked) == 3
     assert len({request.certificate_request for request in leader.asked}) == 1
 
@@ -217,7 +217,7 @@ class Killed(BaseException):
 
 @pytest.mark.parametrize("step", range(8))
 def test_the_same_command_resumes_after_a_kill_at_any_step(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch, step: int
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch, step: int
 ) -> None:
     """The kills come before and after each file is installed: key, CA, certificate and settings."""
     done = 0
@@ -235,12 +235,12 @@ def test_the_same_command_resumes_after_a_kill_at_any_step(
         done += 1
         return target
 
-    with join_server(made) as served:
+    with join_server(authority) as served:
         monkeypatch.setattr(Path, "replace", dying)
         with pytest.raises(Killed):
-            run(tmp_path / "data", served.address, token_of(made), ports)
+            run(tmp_path / "data", served.address, token_of(authority), ports)
         monkeypatch.setattr(Path, "replace", replace)
-        file = run(tmp_path / "data", served.address, token_of(made), ports)
+        file = run(tmp_path / "data", served.address, token_of(authority), ports)
         keys = {SigningRequest.parse(each.certificate_request.encode()).key_digest for each in served.asked}
     assert len(keys) == 1
     assert load(file, {}, {}).node == "node-4"
@@ -248,22 +248,22 @@ def test_the_same_command_resumes_after_a_kill_at_any_step(
 
 
 def test_local_errors_are_reported_before_the_token_is_spent(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
     strange = tmp_path / "strange"
     strange.mkdir()
     (strange / "photo.jpeg").write_bytes(b"")
-    with join_server(made) as served:
+    with join_server(authority) as served:
         cases = [
-            (strange, {}, token_of(made), r"holds other files \(photo.jpeg\)"),
-            (tmp_path / "data", {"listen": served.address}, token_of(made), "the port is in use"),
-            (tmp_path / "data", {"listen_mqtt": served.address}, token_of(made), "listen_mqtt .* in use"),
-            (tmp_path / "data", {"listen": "0.0.0.0:7070"}, token_of(made), "use --listen to set the address"),
-            (tmp_path / "data", {"listen_peers": "127.0.0.1:0"}, token_of(made), "use --listen-peers"),
-            (tmp_path / "data", {"node": "node-5"}, token_of(made), "the token is for node-4"),
-            (tmp_path / "data", {"processes": "3"}, token_of(made), "a token admits one node"),
-            (tmp_path / "data", {"cluster": "tellers"}, token_of(made), "the cluster sets it"),
-            (tmp_path / "data", {"heartbeat_ms": "no"}, token_of(made), "option heartbeat_ms"),
+            (strange, {}, token_of(authority), r"holds other files \(photo.jpeg\)"),
+            (tmp_path / "data", {"listen": served.address}, token_of(authority), "the port is in use"),
+            (tmp_path / "data", {"listen_mqtt": served.address}, token_of(authority), "listen_mqtt .* in use"),
+            (tmp_path / "data", {"listen": "0.0.0.0:7070"}, token_of(authority), "use --listen to set the address"),
+            (tmp_path / "data", {"listen_peers": "127.0.0.1:0"}, token_of(authority), "use --listen-peers"),
+            (tmp_path / "data", {"node": "node-5"}, token_of(authority), "the token is for node-4"),
+            (tmp_path / "data", {"processes": "3"}, token_of(authority), "a token admits one node"),
+            (tmp_path / "data", {"cluster": "tellers"}, token_of(authority), "the cluster sets it"),
+            (tmp_path / "data", {"heartbeat_ms": "no"}, token_of(authority), "option heartbeat_ms"),
             (tmp_path / "data", {"listen_peers": "10.0.0.4:7071"}, token_of(None), "pass --insecure"),
         ]
         for data, options, token, why in cases:
@@ -283,11 +283,11 @@ def test_a_freshly_formatted_disk_counts_as_empty(tmp_path: Path) -> None:
 
 
 def test_two_processes_do_not_join_in_one_directory(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
-    with join_server(made) as served, JoiningFiles(tmp_path / "data").held():
+    with join_server(authority) as served, JoiningFiles(tmp_path / "data").held():
         with pytest.raises(SettingsError, match="another process uses"):
-            run(tmp_path / "data", served.address, token_of(made), ports)
+            run(tmp_path / "data", served.address, token_of(authority), ports)
         assert served.asked == []
 
 
@@ -327,18 +327,20 @@ def test_a_foreign_key_is_not_used(tmp_path: Path) -> None:
 
 
 def test_the_program_joins_and_later_runs_by_its_data_directory_alone(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [name for name in os.environ if name.startswith("TALLYMQ_")]:
         monkeypatch.delenv(name)
     data = str(tmp_path / "data")
     listen = [part for key, address in ports.items() for part in ("--" + key.replace("_", "-"), address)]
-    monkeypatch.setattr(sys, "stdin", io.StringIO(token_of(made).text + "\n"))
-    with join_server(made) as served:
+    monkeypatch.setattr(sys, "stdin", io.StringIO(token_of(authority).text + "\n"))
+    with join_server(authority) as served:
         first = read_settings(["--join", served.address, "--token", "-", "--data", data, *listen])
     assert (first.node, first.cluster, str(first.listen_peers)) == ("node-4", "bank", ports["listen_peers"])
     assert read_settings(["--data", data]) == first
-    assert read_settings(["--join", served.address, "--token", token_of(made).text, "--data", data, *listen]) == first
+    assert (
+        read_settings(["--join", served.address, "--token", token_of(authority).text, "--data", data, *listen]) == first
+    )
     monkeypatch.setenv("TALLYMQ_DATA", data)
     assert read_settings([]) == first
     for wrong, why in (([], "--token"), (["--token", "t", "--config", "x.toml"], "leave out --config")):

@@ -24,12 +24,12 @@ from tests.support.ports import free_port
 
 @pytest.mark.long
 def test_a_removed_node_reports_it_and_does_not_start(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
     data = tmp_path / "data"
-    with join_server(made) as served:
-        file = run(data, served.address, token_of(made), ports)
-        assert run(data, served.address, token_of(made), ports) == file
+    with join_server(authority) as served:
+        file = run(data, served.address, token_of(authority), ports)
+        assert run(data, served.address, token_of(authority), ports) == file
         first, again = served.asked
         assert (first.has_joined, again.has_joined, again.token == first.token) == (False, True, False)
         assert SigningRequest.parse(again.certificate_request.encode()).key_digest == (
@@ -37,27 +37,27 @@ def test_a_removed_node_reports_it_and_does_not_start(
         )
         before = content(data)
         # This also holds with a newer token, because a token is meant for an empty directory.
-        anew = Token("node-4", bytes(32), token_of(made).authority, is_tls=True)
-        for token in (token_of(made), anew):
+        anew = Token("node-4", bytes(32), token_of(authority).authority, is_tls=True)
+        for token in (token_of(authority), anew):
             served.refusals = [Refuse("MEMBERSHIP_ENDED")]
             with pytest.raises(JoinFailed, match=r"can no longer be used: .* permanently removed.* an empty --data"):
                 run(data, served.address, token, ports)
         for passing in (Refuse("SHUTTING_DOWN"), Refuse("TOKEN_UNKNOWN"), Bare(grpc.StatusCode.UNIMPLEMENTED)):
             served.refusals = [passing]
-            assert run(data, served.address, token_of(made), ports) == file
+            assert run(data, served.address, token_of(authority), ports) == file
         assert content(data) == before
-        assert token_of(made).text not in {each.token for each in served.asked[1:]}
+        assert token_of(authority).text not in {each.token for each in served.asked[1:]}
 
 
 def test_a_joined_node_starts_if_the_cluster_is_down(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str]
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str]
 ) -> None:
-    with join_server(made) as served:
-        file = run(tmp_path / "data", served.address, token_of(made), ports)
+    with join_server(authority) as served:
+        file = run(tmp_path / "data", served.address, token_of(authority), ports)
         before = content(tmp_path / "data")
-        assert run(tmp_path / "data", f"127.0.0.1:{free_port()}", token_of(made), ports) == file
+        assert run(tmp_path / "data", f"127.0.0.1:{free_port()}", token_of(authority), ports) == file
         assert (len(served.asked), content(tmp_path / "data")) == (1, before)
-        other = Token("node-5", SECRET, token_of(made).authority, is_tls=True)
+        other = Token("node-5", SECRET, token_of(authority).authority, is_tls=True)
         with pytest.raises(SettingsError, match="data directory of node-4, the token is for node-5"):
             run(tmp_path / "data", served.address, other, ports)
         strangers = Token("node-4", SECRET, b"\7" * 32, is_tls=True)
@@ -68,20 +68,20 @@ def test_a_joined_node_starts_if_the_cluster_is_down(
 
 
 def test_all_membership_calls_share_one_deadline(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with join_server(made) as served:
-        file = run(tmp_path / "data", served.address, token_of(made), ports)
+    with join_server(authority) as served:
+        file = run(tmp_path / "data", served.address, token_of(authority), ports)
         served.authority_questions = 0
         # On this clock, the first reply uses up the whole timeout.
         clock = SimpleNamespace(monotonic=lambda: served.authority_questions * calls.ASK_AGAIN_S_MAX)
         monkeypatch.setattr(calls, "time", clock)
-        assert run(tmp_path / "data", served.address, token_of(made), ports) == file
+        assert run(tmp_path / "data", served.address, token_of(authority), ports) == file
         assert (served.authority_questions, len(served.asked)) == (1, 1)
 
 
 def test_an_unfinished_join_prevents_a_standalone_start(
-    tmp_path: Path, made: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, authority: certificates.Authority, ports: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in [name for name in os.environ if name.startswith("TALLYMQ_")]:
         monkeypatch.delenv(name)
@@ -95,6 +95,6 @@ def test_an_unfinished_join_prevents_a_standalone_start(
         with pytest.raises(SettingsError, match="holds an unfinished join"):
             read_settings(arguments)
     assert content(data) == before
-    with join_server(made) as served:
-        run(data, served.address, token_of(made), ports)
+    with join_server(authority) as served:
+        run(data, served.address, token_of(authority), ports)
     assert read_settings(["--data", str(data)]).node == "node-4"

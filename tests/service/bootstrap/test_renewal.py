@@ -24,15 +24,15 @@ def signing(tmp_path, made, files, **more):
     return running(tmp_path, instant=True, peer_ca_key=str(made.key_path), **as_peer(files), **more)
 
 
-async def test_only_the_certificate_changes_and_only_when_it_is_due(tmp_path, made):
-    files, fresh = made.issue("node-1", age_days=8), made.issue("node-1", "server")
-    rest, target = made.path.read_bytes() + files.key.read_bytes(), tmp_path / "target.pem"
+async def test_only_the_certificate_changes_and_only_when_it_is_due(tmp_path, authority):
+    files, fresh = authority.issue("node-1", age_days=8), authority.issue("node-1", "server")
+    rest, target = authority.path.read_bytes() + files.key.read_bytes(), tmp_path / "target.pem"
     target.write_bytes(files.certificate.read_bytes() + rest)
     target.chmod(0o600)
     files.certificate.unlink()
     files.certificate.symlink_to(target)
     old, untouched = x509.load_pem_x509_certificate(target.read_bytes()), fresh.certificate.read_bytes()
-    async with signing(tmp_path, made, files, **as_server(fresh)) as node:
+    async with signing(tmp_path, authority, files, **as_server(fresh)) as node:
         await node.node.renewal.renew_due()
         renewed = target.read_bytes()
         await node.node.renewal.renew_due()
@@ -47,14 +47,14 @@ async def test_only_the_certificate_changes_and_only_when_it_is_due(tmp_path, ma
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("reason", ["read-only", "another CA issued", "no connected node"])
-async def test_a_certificate_that_cannot_be_renewed_is_left_alone(tmp_path, made, reason):
+async def test_a_certificate_that_cannot_be_renewed_is_left_alone(tmp_path, authority, reason):
     other = Authority(tmp_path / "other")
-    files = (other if reason == "another CA issued" else made).issue("node-1", age_days=8)
-    files.ca.write_bytes(made.path.read_bytes() + other.path.read_bytes())
+    files = (other if reason == "another CA issued" else authority).issue("node-1", age_days=8)
+    files.ca.write_bytes(authority.path.read_bytes() + other.path.read_bytes())
     files.certificate.chmod(0o444 if reason == "read-only" else 0o644)
     public = Authority(tmp_path / "public").issue("node-1", age_days=8)
     before = [each.certificate.read_bytes() for each in (files, public)]
-    key = {} if reason == "no connected node" else {"peer_ca_key": str(made.key_path)}
+    key = {} if reason == "no connected node" else {"peer_ca_key": str(authority.key_path)}
     async with running(tmp_path, instant=True, **key, **as_peer(files), **as_server(public)) as node:
         node.node.renewal.stop()
         # A signer of the released version, which would not answer.
@@ -67,16 +67,16 @@ async def test_a_certificate_that_cannot_be_renewed_is_left_alone(tmp_path, made
     assert [each.certificate.read_bytes() for each in (files, public)] == before
 
 
-async def test_a_signer_renews_only_a_members_own_unrevoked_certificate(tmp_path, made):
-    async with signing(tmp_path, made, made.issue("node-1"), members=MEMBERS) as node:
+async def test_a_signer_renews_only_a_members_own_unrevoked_certificate(tmp_path, authority):
+    async with signing(tmp_path, authority, authority.issue("node-1"), members=MEMBERS) as node:
         await settle(node)
-        serve, two = node.node.renewal.signer.serve, der_of(made.issue("node-2"))
+        serve, two = node.node.renewal.signer.serve, der_of(authority.issue("node-2"))
         assert await serve("node-2", "node-2", two)
         for peer, name, certificate, error in [
             ("node-3", "node-2", two, "MALFORMED_REQUEST"),
             ("node-3", "node-3", two, "MALFORMED_REQUEST"),
             ("node-2", "node-2", b"damaged", "MALFORMED_REQUEST"),
-            ("node-9", "node-9", der_of(made.issue("node-9")), "MEMBERSHIP_ENDED"),
+            ("node-9", "node-9", der_of(authority.issue("node-9")), "MEMBERSHIP_ENDED"),
         ]:
             with pytest.raises(Refused) as caught:
                 await serve(peer, name, certificate)
@@ -87,10 +87,10 @@ async def test_a_signer_renews_only_a_members_own_unrevoked_certificate(tmp_path
         assert caught.value.name == "MEMBERSHIP_ENDED"
 
 
-async def test_a_node_renews_nothing_by_its_own_clock_alone(tmp_path, made):
-    files = made.issue("node-1", age_days=8)
+async def test_a_node_renews_nothing_by_its_own_clock_alone(tmp_path, authority):
+    files = authority.issue("node-1", age_days=8)
     before = files.certificate.read_bytes()
-    async with signing(tmp_path, made, files) as node:
+    async with signing(tmp_path, authority, files) as node:
         cluster = node.node.parts.cluster
         node.node.renewal.stop()
         await until(lambda: cluster.knows_time)
@@ -99,14 +99,14 @@ async def test_a_node_renews_nothing_by_its_own_clock_alone(tmp_path, made):
     assert files.certificate.read_bytes() == before
 
 
-async def test_a_certificate_that_is_not_valid_yet_is_swapped_with_the_previous_one(tmp_path, made):
-    files = made.issue("node-1", age_days=1)
+async def test_a_certificate_that_is_not_valid_yet_is_swapped_with_the_previous_one(tmp_path, authority):
+    files = authority.issue("node-1", age_days=1)
     good = x509.load_pem_x509_certificate(files.certificate.read_bytes())
-    key = serialization.load_pem_private_key(made.key_path.read_bytes(), None)
+    key = serialization.load_pem_private_key(authority.key_path.read_bytes(), None)
     start, end = good.not_valid_after_utc, good.not_valid_after_utc + timedelta(days=10)
     early = x509.CertificateBuilder(good.issuer, good.subject, good.public_key(), 1, start, end).sign(key, SHA256())
     previous = files.certificate.with_name(files.certificate.name + ".previous")
-    async with signing(tmp_path, made, files) as node:
+    async with signing(tmp_path, authority, files) as node:
         node.node.renewal.stop()
         previous.write_bytes(files.certificate.read_bytes())
         files.certificate.write_bytes(early.public_bytes(serialization.Encoding.PEM))

@@ -43,12 +43,12 @@ async def look(node: Running) -> dict[str, int]:
 
 
 @pytest.fixture
-async def leading(first: Running) -> Running:
+async def leading(leader: Running) -> Running:
     """The first of three nodes. It leads all four shards, and has seen once that the others are eligible."""
-    for shard in first.host.shards.values():
+    for shard in leader.host.shards.values():
         shard.caught_up |= {"node-2", "node-3"}
-    assert await look(first) == {"node-1": 4}, "who has just come may be gone again in a moment"
-    return first
+    assert await look(leader) == {"node-1": 4}, "who has just come may be gone again in a moment"
+    return leader
 
 
 async def test_a_node_that_leads_all_keeps_its_share(leading: Running) -> None:

@@ -53,249 +53,249 @@ def stages(node: Running) -> dict[str, NodeStage]:
     return {info.name: info.stage for info in lookup.nodes(view(node))}
 
 
-async def test_a_new_node_joins_is_promoted_and_the_operation_ends(first: Running) -> None:
-    operation = await add(first)
-    reply = await join(first)
+async def test_a_new_node_joins_is_promoted_and_the_operation_ends(leader: Running) -> None:
+    operation = await add(leader)
+    reply = await join(leader)
     assert (reply.cluster, reply.node, reply.shard_count) == ("tallymq", "node-4", 4)
     assert {node.node: node.peer_address for node in reply.nodes}["node-4"] == "127.0.0.1:7471"
     assert {setting.name: setting.value for setting in reply.settings}["heartbeat_ms"] == "250"
     assert (reply.certificate, reply.authority) == ("", "")
-    await until(lambda: "node-4" in {peer.node for peer in first.host.peers})
-    assert all(shard.changes == [] for shard in first.host.shards.values()), "it cannot be reached yet"
-    connect(first, "node-4")
-    await until(lambda: all(shard.learners == ("node-4",) for shard in first.host.shards.values()))
-    assert stage_of(first, operation) is OperationStage.RUNNING
-    for shard in first.host.shards.values():
+    await until(lambda: "node-4" in {peer.node for peer in leader.host.peers})
+    assert all(shard.changes == [] for shard in leader.host.shards.values()), "it cannot be reached yet"
+    connect(leader, "node-4")
+    await until(lambda: all(shard.learners == ("node-4",) for shard in leader.host.shards.values()))
+    assert stage_of(leader, operation) is OperationStage.RUNNING
+    for shard in leader.host.shards.values():
         shard.caught_up.add("node-4")
-    await until(lambda: stage_of(first, operation) is OperationStage.DONE)
-    assert voters(first) == {frozenset({"node-1", "node-2", "node-3", "node-4"})}
-    for shard in first.host.shards.values():
+    await until(lambda: stage_of(leader, operation) is OperationStage.DONE)
+    assert voters(leader) == {frozenset({"node-1", "node-2", "node-3", "node-4"})}
+    for shard in leader.host.shards.values():
         assert [type(change) for change in shard.changes] == [AddLearner, Promote]
 
 
-async def test_a_token_is_redeemed_once_for_one_key(first: Running) -> None:
-    assert await refusal_of(first) == "TOKEN_UNKNOWN"
-    await add(first)
-    before, appended = first.host.digest(), len(first.host.shards[0].commands)
+async def test_a_token_is_redeemed_once_for_one_key(leader: Running) -> None:
+    assert await refusal_of(leader) == "TOKEN_UNKNOWN"
+    await add(leader)
+    before, appended = leader.host.digest(), len(leader.host.shards[0].commands)
     wrong = Token("node-4", b"\3" * 32, b"", is_tls=False)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await first.admin.Join(join_request(token=wrong.text), timeout=SECONDS)
+        await leader.admin.Join(join_request(token=wrong.text), timeout=SECONDS)
     assert error_info(caught.value).reason == "TOKEN_UNKNOWN"
-    assert (first.host.digest(), len(first.host.shards[0].commands)) == (before, appended), "guesses are not kept"
-    answer = await join(first)
-    after = first.host.digest()
+    assert (leader.host.digest(), len(leader.host.shards[0].commands)) == (before, appended), "guesses are not kept"
+    answer = await join(leader)
+    after = leader.host.digest()
     other = signing_request(key=ec.generate_private_key(ec.SECP256R1()))
-    assert await refusal_of(first, certificate_request=other) == "TOKEN_USED"
-    assert await join(first) == answer, "the same machine may ask again"
-    assert first.host.digest() == after
+    assert await refusal_of(leader, certificate_request=other) == "TOKEN_USED"
+    assert await join(leader) == answer, "the same machine may ask again"
+    assert leader.host.digest() == after
 
 
-async def test_a_joined_node_confirms_its_membership_without_redeeming(first: Running) -> None:
+async def test_a_joined_node_confirms_its_membership_without_redeeming(leader: Running) -> None:
     blank = {"token": Token("node-4", bytes(32), b"", is_tls=False).text, "has_joined": True}
 
     async def still(**changes: object) -> str:
-        before = first.host.digest()
+        before = leader.host.digest()
         try:
-            return (await first.admin.Join(join_request(**{**blank, **changes}), timeout=SECONDS)).node
+            return (await leader.admin.Join(join_request(**{**blank, **changes}), timeout=SECONDS)).node
         except grpc.aio.AioRpcError as error:
             return error_info(error).reason
         finally:
-            assert first.host.digest() == before
+            assert leader.host.digest() == before
 
     assert await still() == "MEMBERSHIP_ENDED"
-    operation = await add(first)
-    await join(first)
+    operation = await add(leader)
+    await join(leader)
     assert await still() == "node-4"
     other = signing_request(key=ec.generate_private_key(ec.SECP256R1()))
     assert await still(certificate_request=other) == "MEMBERSHIP_ENDED"
-    await first.host.shards[0].propose(commands.CancelOperation(operation, "ops"))
-    await until(lambda: stage_of(first, operation) is OperationStage.CANCELLED)
+    await leader.host.shards[0].propose(commands.CancelOperation(operation, "ops"))
+    await until(lambda: stage_of(leader, operation) is OperationStage.CANCELLED)
     assert await still() == "MEMBERSHIP_ENDED"
-    await add(first)
+    await add(leader)
     assert await still() == await still(token=TOKEN.text) == "MEMBERSHIP_ENDED"
-    assert stages(first)["node-4"] is NodeStage.WAITING
+    assert stages(leader)["node-4"] is NodeStage.WAITING
 
 
-async def test_an_expired_token_ends_its_operation(first: Running) -> None:
-    operation = await add(first, lifetime_ms=300)
-    await until(lambda: stage_of(first, operation) is OperationStage.FAILED)
-    assert stages(first)["node-4"] is NodeStage.REMOVED
-    before = first.host.digest()
-    assert await refusal_of(first) in ("TOKEN_EXPIRED", "TOKEN_UNKNOWN")
-    assert first.host.digest() == before
+async def test_an_expired_token_ends_its_operation(leader: Running) -> None:
+    operation = await add(leader, lifetime_ms=300)
+    await until(lambda: stage_of(leader, operation) is OperationStage.FAILED)
+    assert stages(leader)["node-4"] is NodeStage.REMOVED
+    before = leader.host.digest()
+    assert await refusal_of(leader) in ("TOKEN_EXPIRED", "TOKEN_UNKNOWN")
+    assert leader.host.digest() == before
 
 
-async def test_a_follower_redirects_to_the_leader(first: Running) -> None:
-    await add(first)
-    first.host.lead(0, "node-2")
+async def test_a_follower_redirects_to_the_leader(leader: Running) -> None:
+    await add(leader)
+    leader.host.lead(0, "node-2")
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await join(first)
+        await join(leader)
     assert error_info(caught.value).metadata["leader_address"] == "127.0.0.1:7270"
 
 
-async def test_a_removed_node_leaves_every_shard(first: Running) -> None:
-    operation = await begin(first, commands.BeginRemove("node-3", "ops"))
-    await until(lambda: stage_of(first, operation) is OperationStage.DONE)
-    assert voters(first) == {frozenset({"node-1", "node-2"})}
-    listed = await first.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
+async def test_a_removed_node_leaves_every_shard(leader: Running) -> None:
+    operation = await begin(leader, commands.BeginRemove("node-3", "ops"))
+    await until(lambda: stage_of(leader, operation) is OperationStage.DONE)
+    assert voters(leader) == {frozenset({"node-1", "node-2"})}
+    listed = await leader.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
     assert [node.node for node in listed.nodes] == ["node-1", "node-2"]
 
 
-async def test_a_leader_transfers_leadership_instead_of_removing_itself(first: Running) -> None:
-    await begin(first, commands.BeginRemove("node-1", "ops"))
-    await until(lambda: not any(shard.is_leader for shard in first.host.shards.values()))
-    assert all(shard.changes == [] for shard in first.host.shards.values())
+async def test_a_leader_transfers_leadership_instead_of_removing_itself(leader: Running) -> None:
+    await begin(leader, commands.BeginRemove("node-1", "ops"))
+    await until(lambda: not any(shard.is_leader for shard in leader.host.shards.values()))
+    assert all(shard.changes == [] for shard in leader.host.shards.values())
 
 
-async def test_a_node_removed_from_the_metadata_transfers_all_leadership(first: Running) -> None:
+async def test_a_node_removed_from_the_metadata_transfers_all_leadership(leader: Running) -> None:
     """It may have missed the operation that removed it from the metadata shard, and will never learn of it now."""
-    metadata = first.host.shards[0]
+    metadata = leader.host.shards[0]
     metadata.configuration = initial_configuration(
         place for place in metadata.configuration.voters if place.node != "node-1"
     )
-    first.host.lead(0, "node-2")
-    first.node.parts.events.membership_changed(0)
-    await until(lambda: not any(shard.is_leader for shard in first.host.shards.values()))
-    assert all(shard.changes == [] for shard in first.host.shards.values())
+    leader.host.lead(0, "node-2")
+    leader.node.parts.events.membership_changed(0)
+    await until(lambda: not any(shard.is_leader for shard in leader.host.shards.values()))
+    assert all(shard.changes == [] for shard in leader.host.shards.values())
 
 
-async def test_a_sole_voter_transfers_leadership_once_there_is_another(first: Running) -> None:
+async def test_a_sole_voter_transfers_leadership_once_there_is_another(leader: Running) -> None:
     """A replaced node leaves the metadata shard within a second, but its other shards may take hours to copy."""
-    await add(first)
-    await join(first)
-    metadata, shard = first.host.shards[0], first.host.shards[1]
+    await add(leader)
+    await join(leader)
+    metadata, shard = leader.host.shards[0], leader.host.shards[1]
     shard.configuration = Configuration(
         (Place("node-1", "node-1", "127.0.0.1", 1),), (Place("node-4+9", "node-4", "127.0.0.1", 4),)
     )
     metadata.configuration = initial_configuration(
         place for place in metadata.configuration.voters if place.node != "node-1"
     )
-    first.host.lead(0, "node-2")
-    first.host.connected = frozenset({"node-4"})
+    leader.host.lead(0, "node-2")
+    leader.host.connected = frozenset({"node-4"})
     shard.caught_up.add("node-4")
-    first.node.parts.events.membership_changed(1)
+    leader.node.parts.events.membership_changed(1)
     await until(lambda: not shard.is_leader)
     assert shard.changes == [Promote("node-4+9")]
 
 
-async def test_no_shard_adds_a_node_before_its_storage_id_is_known(first: Running) -> None:
+async def test_no_shard_adds_a_node_before_its_storage_id_is_known(leader: Running) -> None:
     """The previous machine of that name may return at that moment, with most of the log."""
-    metadata = first.host.shards[0]
+    metadata = leader.host.shards[0]
     metadata.is_configuration_applied = False
-    await add(first)
-    await join(first)
-    connect(first, "node-4")
-    first.node.parts.nodes.placing.wake()
+    await add(leader)
+    await join(leader)
+    connect(leader, "node-4")
+    leader.node.parts.nodes.placing.wake()
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(1):
-            await until(lambda: any(shard.changes for shard in first.host.shards.values()))
+            await until(lambda: any(shard.changes for shard in leader.host.shards.values()))
     metadata.is_configuration_applied = True
-    await until(lambda: all(shard.learners == ("node-4",) for shard in first.host.shards.values()))
+    await until(lambda: all(shard.learners == ("node-4",) for shard in leader.host.shards.values()))
 
 
-async def test_no_replica_that_a_majority_needs_is_removed(first: Running) -> None:
-    first.host.connected -= {"node-2"}
-    first.host.shards[0].leader = first.node.settings.node
-    operation = await begin(first, commands.BeginRemove("node-3", "ops"))
+async def test_no_replica_that_a_majority_needs_is_removed(leader: Running) -> None:
+    leader.host.connected -= {"node-2"}
+    leader.host.shards[0].leader = leader.node.settings.node
+    operation = await begin(leader, commands.BeginRemove("node-3", "ops"))
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(1):
-            await until(lambda: stage_of(first, operation) is not OperationStage.RUNNING)
-    assert voters(first) == {frozenset({"node-1", "node-2", "node-3"})}
-    connect(first, "node-2")
-    await until(lambda: stage_of(first, operation) is OperationStage.DONE)
+            await until(lambda: stage_of(leader, operation) is not OperationStage.RUNNING)
+    assert voters(leader) == {frozenset({"node-1", "node-2", "node-3"})}
+    connect(leader, "node-2")
+    await until(lambda: stage_of(leader, operation) is OperationStage.DONE)
 
 
-async def test_a_node_that_lost_its_disk_rejoins_after_its_old_replicas_are_removed(first: Running) -> None:
+async def test_a_node_that_lost_its_disk_rejoins_after_its_old_replicas_are_removed(leader: Running) -> None:
     token = Token("node-3", b"\4" * 32, b"", is_tls=False)
     request = join_request(token=token.text, certificate_request=signing_request("node-3"))
-    for shard in first.host.shards.values():
+    for shard in leader.host.shards.values():
         shard.is_configuration_applied = False
-    expires_ms = first.host.shards[0].clock_ms + HOUR_MS
+    expires_ms = leader.host.shards[0].clock_ms + HOUR_MS
     replace = commands.BeginReplace("node-3", "node-3", "", token.digest, expires_ms, "ops")
-    operation = await begin(first, replace)
+    operation = await begin(leader, replace)
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await first.admin.Join(request, timeout=SECONDS)
+        await leader.admin.Join(request, timeout=SECONDS)
     assert error_info(caught.value).reason == "COPIES_LEAVING"
-    for shard in first.host.shards.values():
+    for shard in leader.host.shards.values():
         shard.is_configuration_applied = True
-    first.node.parts.nodes.placing.wake()
-    await until(lambda: voters(first) == {frozenset({"node-1", "node-2"})})
-    first.host.connected -= {"node-3"}
-    await first.admin.Join(request, timeout=SECONDS)
-    connect(first, "node-3")
-    for shard in first.host.shards.values():
+    leader.node.parts.nodes.placing.wake()
+    await until(lambda: voters(leader) == {frozenset({"node-1", "node-2"})})
+    leader.host.connected -= {"node-3"}
+    await leader.admin.Join(request, timeout=SECONDS)
+    connect(leader, "node-3")
+    for shard in leader.host.shards.values():
         shard.caught_up.add("node-3")
-    await until(lambda: stage_of(first, operation) is OperationStage.DONE)
-    assert voters(first) == {frozenset({"node-1", "node-2", "node-3"})}
-    assert all(shard.configuration.member_on("node-3") != "node-3" for shard in first.host.shards.values())
+    await until(lambda: stage_of(leader, operation) is OperationStage.DONE)
+    assert voters(leader) == {frozenset({"node-1", "node-2", "node-3"})}
+    assert all(shard.configuration.member_on("node-3") != "node-3" for shard in leader.host.shards.values())
 
 
-async def test_an_unhealthy_replica_changes_no_members_and_ends_no_operation(first: Running) -> None:
-    shards = first.host.shards
+async def test_an_unhealthy_replica_changes_no_members_and_ends_no_operation(leader: Running) -> None:
+    shards = leader.host.shards
     shards[0].health = "damaged"
-    operation = await begin(first, commands.BeginRemove("node-3", "ops"))
+    operation = await begin(leader, commands.BeginRemove("node-3", "ops"))
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(1):
             await until(lambda: any(shard.changes for shard in shards.values()))
     shards[0].health, shards[2].health = "ok", "damaged"
-    first.node.parts.nodes.placing.wake()
-    await until(lambda: voters(first) == {frozenset({"node-1", "node-2"})})
+    leader.node.parts.nodes.placing.wake()
+    await until(lambda: voters(leader) == {frozenset({"node-1", "node-2"})})
     asked = admin_pb2.GetOperationRequest(operation=operation)
-    shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
+    shown = (await leader.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.stage == admin_pb2.OPERATION_STAGE_RUNNING
     assert shown.text == "blocked: node-1's replica of shard 2 is unhealthy (damaged)"
     shards[2].health = "ok"
-    await until(lambda: stage_of(first, operation) is OperationStage.DONE)
+    await until(lambda: stage_of(leader, operation) is OperationStage.DONE)
 
 
 async def test_an_operation_names_the_nodes_that_lack_disk_space(
-    first: Running, monkeypatch: pytest.MonkeyPatch
+    leader: Running, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copies = (PeerProgress("node-2", 9, 0, False), PeerProgress("node-3", 9, 0, False, lacks_space=True))
-    monkeypatch.setattr(first.host.shards[0], "peer_progress", lambda: copies)
-    asked = admin_pb2.GetOperationRequest(operation=await add(first))
-    shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
+    monkeypatch.setattr(leader.host.shards[0], "peer_progress", lambda: copies)
+    asked = admin_pb2.GetOperationRequest(operation=await add(leader))
+    shown = (await leader.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.text == "new replicas are waiting for disk space on node-3"
     # There is space for messages, but not for a new replica.
     copies = (PeerProgress("node-2", 9, 0, False, rejects_new_replicas=True), PeerProgress("node-3", 9, 0, False))
-    shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
+    shown = (await leader.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.text == "new replicas are waiting for disk space on node-2"
-    first.host.rejects_new_replicas = True
-    shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
+    leader.host.rejects_new_replicas = True
+    shown = (await leader.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.text == "new replicas are waiting for disk space on node-1, node-2"
-    first.host.rejects_new_replicas, first.host.write_error = False, DiskFull("nearly full")
-    shown = (await first.admin.GetOperation(asked, timeout=SECONDS)).operation
+    leader.host.rejects_new_replicas, leader.host.write_error = False, DiskFull("nearly full")
+    shown = (await leader.admin.GetOperation(asked, timeout=SECONDS)).operation
     assert shown.text == "new replicas are waiting for disk space on node-1, node-2"
 
 
-async def test_an_unhealthy_replica_blocks_rejoining_under_the_same_name(first: Running) -> None:
+async def test_an_unhealthy_replica_blocks_rejoining_under_the_same_name(leader: Running) -> None:
     token = Token("node-3", b"\4" * 32, b"", is_tls=False)
     request = join_request(token=token.text, certificate_request=signing_request("node-3"))
-    expires_ms = first.host.shards[0].clock_ms + HOUR_MS
-    await begin(first, commands.BeginReplace("node-3", "node-3", "", token.digest, expires_ms, "ops"))
-    await until(lambda: voters(first) == {frozenset({"node-1", "node-2"})})
-    first.host.connected -= {"node-3"}
-    first.host.shards[2].health = "damaged"
-    before = first.host.digest()
+    expires_ms = leader.host.shards[0].clock_ms + HOUR_MS
+    await begin(leader, commands.BeginReplace("node-3", "node-3", "", token.digest, expires_ms, "ops"))
+    await until(lambda: voters(leader) == {frozenset({"node-1", "node-2"})})
+    leader.host.connected -= {"node-3"}
+    leader.host.shards[2].health = "damaged"
+    before = leader.host.digest()
     with pytest.raises(grpc.aio.AioRpcError) as caught:
-        await first.admin.Join(request, timeout=SECONDS)
+        await leader.admin.Join(request, timeout=SECONDS)
     assert (error_info(caught.value).reason, "shard 2 is unhealthy: damaged" in str(caught.value)) == (
         "COPIES_LEAVING",
         True,
     )
-    assert first.host.digest() == before
-    first.host.shards[2].health = "ok"
-    await first.admin.Join(request, timeout=SECONDS)
+    assert leader.host.digest() == before
+    leader.host.shards[2].health = "ok"
+    await leader.admin.Join(request, timeout=SECONDS)
 
 
-async def test_nothing_moves_before_the_first_operation(first: Running) -> None:
+async def test_nothing_moves_before_the_first_operation(leader: Running) -> None:
     """Until then the registry may lack a bootstrap member, which is no reason to remove it."""
-    shard = first.host.shards[1]
+    shard = leader.host.shards[1]
     shard.configuration = initial_configuration(
         (*shard.configuration.voters, Place("node-9", "node-9", "127.0.0.1", 1))
     )
-    first.node.parts.nodes.placing.wake()
-    await first.create_topic()
+    leader.node.parts.nodes.placing.wake()
+    await leader.create_topic()
     assert shard.changes == []
 
 
@@ -312,14 +312,14 @@ async def test_a_node_with_an_unreachable_address_is_rejected(tmp_path: Path) ->
 @pytest.mark.parametrize(
     "host", ["node-2", "NODE-2", "bank.example.org", "a..b", "*.example.org", "b nk", "-a", "0.0.0.0", "[::]"]
 )
-async def test_no_certificate_is_issued_for_another_nodes_host(first: Running, host: str) -> None:
-    await first.host.shards[0].propose(commands.PutNode("node-3", "Bank.example.org:7370", "127.0.0.1", 7371, ""))
-    await add(first)
-    before = first.host.digest()
-    assert await refusal_of(first, peer_address=f"{host}:7471") == "WRONG_ADDRESS"
-    assert await refusal_of(first, client_address=f"{host}:7470") == "WRONG_ADDRESS"
-    assert first.host.digest() == before
-    await join(first, client_address="node-4:7470", peer_address="four.example.org:7471")
+async def test_no_certificate_is_issued_for_another_nodes_host(leader: Running, host: str) -> None:
+    await leader.host.shards[0].propose(commands.PutNode("node-3", "Bank.example.org:7370", "127.0.0.1", 7371, ""))
+    await add(leader)
+    before = leader.host.digest()
+    assert await refusal_of(leader, peer_address=f"{host}:7471") == "WRONG_ADDRESS"
+    assert await refusal_of(leader, client_address=f"{host}:7470") == "WRONG_ADDRESS"
+    assert leader.host.digest() == before
+    await join(leader, client_address="node-4:7470", peer_address="four.example.org:7471")
 
 
 async def test_a_new_node_knows_the_same_operators(tmp_path: Path) -> None:

@@ -17,12 +17,12 @@ from tests.support.service.bootstrapped import MEMBERS, until, view
 from tests.support.service.running import SECONDS, Running, running
 
 
-async def test_bootstrap_members_are_registered_with_their_addresses(first: Running) -> None:
-    listed = await first.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
+async def test_bootstrap_members_are_registered_with_their_addresses(leader: Running) -> None:
+    listed = await leader.admin.ListNodes(admin_pb2.ListNodesRequest(), timeout=SECONDS)
     assert [(node.node, node.client_address, node.peer_address) for node in listed.nodes] == [
         (f"node-{number}", f"127.0.0.1:7{number}70", f"127.0.0.1:7{number}71") for number in (1, 2, 3)
     ]
-    await until(lambda: {peer.node for peer in first.host.peers} == {"node-1", "node-2", "node-3"})
+    await until(lambda: {peer.node for peer in leader.host.peers} == {"node-1", "node-2", "node-3"})
 
 
 async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
@@ -56,36 +56,36 @@ async def test_bootstrap_members_are_registered_once_all_nodes_support_it(
         await until(lambda: len(lookup.nodes(view(node))) == 3)
 
 
-async def test_an_advertised_address_is_registered(first: Running) -> None:
-    advertised = first.host.advertised
+async def test_an_advertised_address_is_registered(leader: Running) -> None:
+    advertised = leader.host.advertised
 
     def known(name: str) -> tuple[str, str]:
-        found = lookup.node(view(first), name)
+        found = lookup.node(view(leader), name)
         return found.client_address, f"{found.peer_host}:{found.peer_port}"
 
     advertised["node-1"] = ("127.0.0.1:7170", "127.0.0.1:7171")
     advertised["node-2"] = ("node-2.example.org:7270", "10.0.0.2:7299")
-    first.node.parts.nodes.registry.wake()
+    leader.node.parts.nodes.registry.wake()
     await until(lambda: known("node-2") == ("node-2.example.org:7270", "10.0.0.2:7299"))
-    assert {peer.node: peer.port for peer in first.host.peers}["node-2"] == 7299
-    before = first.host.digest()
-    registry = first.node.parts.nodes.registry
+    assert {peer.node: peer.port for peer in leader.host.peers}["node-2"] == 7299
+    before = leader.host.digest()
+    registry = leader.node.parts.nodes.registry
     for wrong in (
         ("node-1:7370", "10.0.0.3:7371"), ("10.0.0.3:7370", "node-2.example.org:7371"), ("x:0", "x:1"), ("x", "y"),
         ("0.0.0.0:7370", "10.0.0.3:7371"), ("b nk:7370", "10.0.0.3:7371"), ("", "10.0.0.3:7371"),
     ):  # fmt: skip
         advertised["node-3"] = wrong
         await registry._register()
-        assert first.host.digest() == before, wrong
+        assert leader.host.digest() == before, wrong
     advertised["node-1"] = ("10.0.0.1:7170", "10.0.0.1:7171")
     await registry._register()
-    before = first.host.digest()
+    before = leader.host.digest()
     advertised["node-3"] = ("127.0.0.1:7379", "127.0.0.1:7379")
     await registry._register()
-    assert first.host.digest() == before, "the loopback of another machine is no place"
+    assert leader.host.digest() == before, "the loopback of another machine is no place"
     advertised["node-9"] = ("10.0.0.9:1", "10.0.0.9:2")
     await registry._register()
-    assert first.host.digest() == before, "who is no member is not made one"
+    assert leader.host.digest() == before, "who is no member is not made one"
 
 
 async def test_a_standalone_node_keeps_no_registry(instant: Running) -> None:

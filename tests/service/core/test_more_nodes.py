@@ -97,10 +97,12 @@ async def test_no_vote_is_moved_to_a_node_that_may_be_dead(seven: Running, monke
     await until(lambda: members(seven) == ("12345", "67"))
 
 
-async def test_full_replication_writes_no_replication_factor(first: Running) -> None:
+async def test_full_replication_writes_no_replication_factor(leader: Running) -> None:
     """An earlier version can still run such a cluster, and the limit stays at five nodes."""
-    await first.admin.AddNode(admin_pb2.AddNodeRequest(node="node-4"), timeout=SECONDS)
-    written = [each for each in first.host.shards[0].commands if isinstance(each, commands.PutNode | commands.BeginAdd)]
+    await leader.admin.AddNode(admin_pb2.AddNodeRequest(node="node-4"), timeout=SECONDS)
+    written = [
+        each for each in leader.host.shards[0].commands if isinstance(each, commands.PutNode | commands.BeginAdd)
+    ]
     assert [each.nodes_max for each in written] == [0] * 4
 
 

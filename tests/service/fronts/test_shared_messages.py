@@ -76,9 +76,9 @@ async def test_piggybacked_decisions_are_handled_first_and_independently(
 
 
 @pytest.mark.parametrize("through_gateway", [False, True])
-async def test_piggybacked_decisions_need_the_grant_to_decide(tmp_path, made, through_gateway: bool) -> None:
+async def test_piggybacked_decisions_need_the_grant_to_decide(tmp_path, authority, through_gateway: bool) -> None:
     async with AsyncExitStack() as stack:
-        node = await stack.enter_async_context(running(tmp_path, instant=True, **as_peer(made.issue("node-1"))))
+        node = await stack.enter_async_context(running(tmp_path, instant=True, **as_peer(authority.issue("node-1"))))
         await node.create_topic(queue_count=1)
         secured, keys = Secured(node), {}
         await secured.enable()
@@ -89,7 +89,7 @@ async def test_piggybacked_decisions_need_the_grant_to_decide(tmp_path, made, th
             keys[name] = [("authorization", f"Bearer {key_id}:{secret}")]
         address = str(node.node.address)
         if through_gateway:
-            own = as_peer(made.issue("gateway-1", is_gateway=True))
+            own = as_peer(authority.issue("gateway-1", is_gateway=True))
             address = (await stack.enter_async_context(linked(address, **own))).gateway.address
         stub = MessagingStub(await stack.enter_async_context(grpc.aio.insecure_channel(address)))
         ann, bob = (stub.Produce(metadata=each, timeout=SECONDS) for each in keys.values())

@@ -24,8 +24,8 @@ from tests.support.waiting import until
 
 
 @pytest.fixture
-def own(made):
-    return made.issue("gateway-1", is_gateway=True)
+def own(authority):
+    return authority.issue("gateway-1", is_gateway=True)
 
 
 @pytest.fixture
@@ -34,10 +34,10 @@ def stranger(tmp_path):
 
 
 @pytest.fixture
-async def strict(tmp_path, made):
+async def strict(tmp_path, authority):
     """A node that requires client certificates, of the same authority as its own."""
-    files = made.issue("node-1")
-    options = as_peer(files) | as_server(files, client_ca=made.path)
+    files = authority.issue("node-1")
+    options = as_peer(files) | as_server(files, client_ca=authority.path)
     async with running(tmp_path, instant=True, operators="ann", **options) as node:
         yield node
 
@@ -49,15 +49,15 @@ async def rejection(node, /, **options):
 
 
 @pytest.mark.long
-async def test_only_a_gateway_certificate_of_the_clusters_authority_is_accepted(strict, made, own, stranger):
-    serving, client = as_server(own, client_ca=made.path), made.issue("ann")
-    as_client = {"upstream_ca": str(made.path), "upstream_certificate": str(client.certificate)}
+async def test_only_a_gateway_certificate_of_the_clusters_authority_is_accepted(strict, authority, own, stranger):
+    serving, client = as_server(own, client_ca=authority.path), authority.issue("ann")
+    as_client = {"upstream_ca": str(authority.path), "upstream_certificate": str(client.certificate)}
     as_client["upstream_key"] = str(client.key)
     assert "needs a certificate" in await rejection(strict)
     assert "needs a certificate of the cluster's authority" in await rejection(strict, **serving, **as_client)
-    for files in (client, made.issue("removed-node")):
+    for files in (client, authority.issue("removed-node")):
         assert "not a gateway's" in await rejection(strict, **serving, **as_peer(files))
-    foreign = replace(stranger.issue("gateway-1", is_gateway=True), ca=made.path)
+    foreign = replace(stranger.issue("gateway-1", is_gateway=True), ca=authority.path)
     assert "certificate is not accepted here" in await rejection(strict, **serving, **as_client, **as_peer(foreign))
 
 
@@ -67,12 +67,12 @@ async def test_a_gateway_must_verify_its_clients_as_the_nodes_do(strict, own, st
     assert "not in the client_ca of the nodes" in await rejection(strict, **as_peer(own), **other_clients)
 
 
-async def test_the_node_authorizes_the_client_and_not_the_gateway(strict, made, own):
-    async with linked(strict.node.address, **as_peer(own), **as_server(own, client_ca=made.path)) as through:
+async def test_the_node_authorizes_the_client_and_not_the_gateway(strict, authority, own):
+    async with linked(strict.node.address, **as_peer(own), **as_server(own, client_ca=authority.path)) as through:
         reasons = []
         for name in ("ann", "bob"):
-            made.issue(name)
-            async with channel_of_loop(through.gateway.address, Certificates(made.folder, name)) as channel:
+            authority.issue(name)
+            async with channel_of_loop(through.gateway.address, Certificates(authority.folder, name)) as channel:
                 request = admin_pb2.CancelOperationRequest(operation=7)
                 with pytest.raises(grpc.aio.AioRpcError) as caught:
                     await admin_pb2_grpc.AdminStub(channel).CancelOperation(request, timeout=SECONDS)
@@ -80,9 +80,9 @@ async def test_the_node_authorizes_the_client_and_not_the_gateway(strict, made, 
     assert reasons == ["UNKNOWN_OPERATION", "NOT_AN_OPERATOR"]
 
 
-async def test_a_gateway_that_does_not_verify_its_clients_cannot_name_them(tmp_path, made, own):
+async def test_a_gateway_that_does_not_verify_its_clients_cannot_name_them(tmp_path, authority, own):
     async with (
-        running(tmp_path, instant=True, operators="ann", **as_peer(made.issue("node-1"))) as node,
+        running(tmp_path, instant=True, operators="ann", **as_peer(authority.issue("node-1"))) as node,
         linked(node.node.address, **as_peer(own)) as through,
     ):
         assert "needs a certificate" in await rejection(node)
@@ -92,11 +92,13 @@ async def test_a_gateway_that_does_not_verify_its_clients_cannot_name_them(tmp_p
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("is_public", "error"), [(False, "UNKNOWN_OPERATION"), (True, "NOT_AN_OPERATOR")])
-async def test_anonymous_clients_of_a_public_gateway_cannot_change_nodes(is_public, error, tmp_path, made, monkeypatch):
+async def test_anonymous_clients_of_a_public_gateway_cannot_change_nodes(
+    is_public, error, tmp_path, authority, monkeypatch
+):
     # The gateway takes its loopback address for a public one, so that the test listens on no other.
     monkeypatch.setattr("tallymq.service.gateway.admission.is_public", lambda _settings: is_public)
     async with (
-        running(tmp_path, instant=True, **as_peer(made.issue("node-1"))) as node,
+        running(tmp_path, instant=True, **as_peer(authority.issue("node-1"))) as node,
         linked(node.node.address) as through,
     ):
         with pytest.raises(Refused, match=error):
@@ -112,10 +114,10 @@ async def test_anonymous_clients_of_a_public_gateway_cannot_change_nodes(is_publ
         ({"operators": "ann"}, {"names": True}, "not in the client_ca"),
     ],
 )
-async def test_rules_for_clients_are_compared(node, gateway, reason, made, own):
+async def test_rules_for_clients_are_compared(node, gateway, reason, authority, own):
     def expanded(options):
         given = {key: value for key, value in options.items() if key not in ("tls", "names")}
-        client_ca = made.path if "names" in options else None
+        client_ca = authority.path if "names" in options else None
         return given | (as_server(own, client_ca=client_ca) if given != options else {})
 
     admission, hello = Admission(load(None, {}, expanded(node))), unstarted("a:1", **expanded(gateway))._hello()

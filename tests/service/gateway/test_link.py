@@ -24,7 +24,7 @@ def alone(*chunks):
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize("is_tls", [False, True])
-async def test_messages_arrive_in_order_and_are_unreadable_on_the_way_with_tls(is_tls, made):
+async def test_messages_arrive_in_order_and_are_unreadable_on_the_way_with_tls(is_tls, authority):
     there, back, wire = asyncio.Queue(), asyncio.Queue(), []
 
     async def write(chunk):
@@ -33,10 +33,12 @@ async def test_messages_arrive_in_order_and_are_unreadable_on_the_way_with_tls(i
 
     gateway, node = Link(back.get, write), Link(there.get, back.put)
     accepting = (
-        asyncio.ensure_future(node.start_tls(accepting_context(made.issue("n")), server_side=True)) if is_tls else None
+        asyncio.ensure_future(node.start_tls(accepting_context(authority.issue("n")), server_side=True))
+        if is_tls
+        else None
     )
     if is_tls:
-        assert common_name(await gateway.start_tls(dialling_context(made.issue("g")), server_side=False)) == "n"
+        assert common_name(await gateway.start_tls(dialling_context(authority.issue("g")), server_side=False)) == "n"
     await gateway.send_hello(NodeHello("g", "bank"))
     assert accepting is None or common_name(await accepting) == "g"
     assert await node.receive_hello(NodeHello) == NodeHello("g", "bank")

@@ -61,10 +61,10 @@ def test_a_setting_that_does_not_fit_is_named(arguments, error, capsys):
     assert error in capsys.readouterr().err
 
 
-def test_check_looks_at_the_certificate(made, capsys):
-    assert main(["--gateway", "--check", *sets(as_peer(made.issue("ann")))]) == 2
+def test_check_looks_at_the_certificate(authority, capsys):
+    assert main(["--gateway", "--check", *sets(as_peer(authority.issue("ann")))]) == 2
     assert "is not a gateway's: make one with `tallymq certs --gateway NAME`" in capsys.readouterr().err
-    assert main(["--gateway", "--check", *sets(as_peer(made.issue("old", days=-1, is_gateway=True)))]) == 0
+    assert main(["--gateway", "--check", *sets(as_peer(authority.issue("old", days=-1, is_gateway=True)))]) == 0
     printed = capsys.readouterr()
     assert "expired at" in printed.err
     assert "on 127.0.0.1:7080, for the cluster at 127.0.0.1:7070" in printed.out

@@ -388,21 +388,21 @@ def test_a_lone_node_accepts_streams_and_ends_them_if_it_meets_a_peer_before_it_
     assert [each.name for each in errors] == ([] if is_level else ["NOT_LEADER"])
 
 
-async def test_a_node_is_healthy_only_once_its_policy_has_been_current(first):
-    authorizer, found = first.node.parts.access.authorizer, []
-    first.node.parts.access.policy_keeper.stop()
+async def test_a_node_is_healthy_only_once_its_policy_has_been_current(leader):
+    authorizer, found = leader.node.parts.access.authorizer, []
+    leader.node.parts.access.policy_keeper.stop()
     authorizer.await_confirmation(lambda: False)
     for revision in (1, 0, 1):
         authorizer.confirm(revision)
-        found.append(first.node._report()[0])
+        found.append(leader.node._report()[0])
     assert found == [False, True, True]
 
 
 @pytest.mark.parametrize(
     ("answers", "expected"), [([None], None), ([None, 0], 0), ([0, 7, Refused(Error.OVERLOADED)], 7), (["released"], 0)]
 )
-async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(first, monkeypatch, answers, expected):
-    parts, peers = first.node.parts, {f"peer-{number}": answer for number, answer in enumerate(answers)}
+async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(leader, monkeypatch, answers, expected):
+    parts, peers = leader.node.parts, {f"peer-{number}": answer for number, answer in enumerate(answers)}
 
     async def call(peer, *_):
         if isinstance(peers[peer], Refused):
@@ -411,8 +411,8 @@ async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(first, m
 
     parts.access.policy_keeper.stop()
     parts.access.authorizer.await_confirmation(lambda: False)
-    first.host.connected |= {*peers}
-    first.host.rules |= {peer: 10 for peer in peers if peers[peer] == "released"}
+    leader.host.connected |= {*peers}
+    leader.host.rules |= {peer: 10 for peer in peers if peers[peer] == "released"}
     monkeypatch.setattr(parts.access.policy_keeper, "_rpc", SimpleNamespace(peers=peers.keys, call=call))
     await parts.access.policy_keeper._ask_peers()
     assert (await parts.access.policy_keeper.known_revision(), parts.access.authorizer.has_started()) == (
@@ -421,21 +421,21 @@ async def test_without_a_metadata_leader_a_starting_node_asks_its_peers(first, m
     )
 
 
-async def test_a_node_that_would_ignore_grants_cannot_join(first):
-    await add(first)
-    first.node.parts.access.authorizer.policy = Policy(revision=1)
+async def test_a_node_that_would_ignore_grants_cannot_join(leader):
+    await add(leader)
+    leader.node.parts.access.authorizer.policy = Policy(revision=1)
     with pytest.raises(Exception, match="users and grants"):
-        await join(first)
-    assert (await join(first, machine_version=12)).nodes
+        await join(leader)
+    assert (await join(leader, machine_version=12)).nodes
 
 
 @pytest.mark.parametrize("shard", [0, 1])
-async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(first, shard):
-    await add(first)
-    cluster = first.node.parts.cluster
+async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(leader, shard):
+    await add(leader)
+    cluster = leader.node.parts.cluster
     await cluster.require(cluster.shards[shard], RaiseVersion(12))
     with pytest.raises(Exception, match="was upgraded"):
-        await join(first, machine_version=11)
+        await join(leader, machine_version=11)
 
 
 async def test_a_node_reports_that_it_is_open_until_grants_are_enforced(open_node):

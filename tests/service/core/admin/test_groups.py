@@ -210,17 +210,17 @@ def propose_on_full_disk(plain: Propose, command: Command, bodies: Sequence[byte
     return plain(command, bodies)
 
 
-async def test_a_node_that_is_down_does_not_block_a_deletion(first: Running) -> None:
-    await first.create_topic(TOPIC, QUEUES)
-    await publish_and_fetch(first)
-    shards = first.host.shards.values()
+async def test_a_node_that_is_down_does_not_block_a_deletion(leader: Running) -> None:
+    await leader.create_topic(TOPIC, QUEUES)
+    await publish_and_fetch(leader)
+    shards = leader.host.shards.values()
     await until(
         lambda: all(cross_shard.recorded_version(shard.view) >= STATE_MACHINE_VERSION_RECORDED for shard in shards)
     )
-    first.host.connected -= {"node-3"}
-    first.node.parts.cluster._reported_versions.clear()
-    await delete(first)
-    assert held(first) == [0] * QUEUES
+    leader.host.connected -= {"node-3"}
+    leader.node.parts.cluster._reported_versions.clear()
+    await delete(leader)
+    assert held(leader) == [0] * QUEUES
 
 
 def on_shard(node: Running, shard: int, name: str = GROUP) -> bool:

@@ -49,24 +49,26 @@ async def test_a_group_that_joined_at_the_latest_gets_all_that_is_published_afte
     assert await consumer.texts(4) == ["after"] * 4
 
 
-async def test_joining_on_a_follower_names_the_leader(first):
-    (shard,) = (await first.create_topic(queue_count=1)).queue_shards
-    first.host.lead(shard, "node-2")
+async def test_joining_on_a_follower_names_the_leader(leader):
+    (shard,) = (await leader.create_topic(queue_count=1)).queue_shards
+    leader.host.lead(shard, "node-2")
     with pytest.raises(grpc.aio.AioRpcError) as refused:
-        await first.messaging.JoinGroup(join(shard), timeout=SECONDS)
+        await leader.messaging.JoinGroup(join(shard), timeout=SECONDS)
     info = error_info(refused.value)
     assert info.reason == "NOT_LEADER"
     assert "127.0.0.1:7270" in info.metadata.values()
 
 
-async def test_a_follower_redirects_the_topic_policy_of_a_new_group(first):
-    await first.create_topic(queue_count=1)
+async def test_a_follower_redirects_the_topic_policy_of_a_new_group(leader):
+    await leader.create_topic(queue_count=1)
     settings = admin_pb2.GroupSettings(attempts_max=3)
     # The first policy in a cluster raises the state machine version, which is redirected in any case.
-    await first.admin.PutGroup(admin_pb2.PutGroupRequest(name="other", topic=TOPIC, settings=settings), timeout=SECONDS)
-    first.host.lead(0, "node-2")
+    await leader.admin.PutGroup(
+        admin_pb2.PutGroupRequest(name="other", topic=TOPIC, settings=settings), timeout=SECONDS
+    )
+    leader.host.lead(0, "node-2")
     with pytest.raises(grpc.aio.AioRpcError) as refused:
-        await put(first, topic=TOPIC, settings=settings)
+        await put(leader, topic=TOPIC, settings=settings)
     assert error_info(refused.value).reason == "NOT_LEADER"
 
 

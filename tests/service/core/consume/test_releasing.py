@@ -115,34 +115,34 @@ async def test_a_message_that_cannot_be_read_is_not_refunded_forever(instant):
     consumer.stream.cancel()
 
 
-async def test_nothing_new_is_proposed_until_every_node_supports_it(first):
-    first.host.rules["node-3"] = 10
-    shard = await one_queue(first)
+async def test_nothing_new_is_proposed_until_every_node_supports_it(leader):
+    leader.host.rules["node-3"] = 10
+    shard = await one_queue(leader)
     join = messaging_pb2.JoinGroupRequest(
         consumer_group=GROUP, topic=TOPIC, shard=shard.number, start_at=messaging_pb2.START_AT_LATEST
     )
-    await publish(first, "before")
-    await first.messaging.JoinGroup(join, timeout=SECONDS)
-    await publish(first, "after")
+    await publish(leader, "before")
+    await leader.messaging.JoinGroup(join, timeout=SECONDS)
+    await publish(leader, "after")
     put = admin_pb2.PutGroupRequest(name=GROUP, topic=TOPIC, settings={"attempts_max": 7, "backoff_ms_min": 1})
-    assert (await first.admin.PutGroup(put)).group_wide
-    assert lookup.group(first.host.shards[0].view, GROUP).attempts_max == 7
-    (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS, start_at=messaging_pb2.START_AT_LATEST)
-    assert await release(first, delivery) == [messaging_pb2.LEASE_RESULT_OK]
-    (again,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)
+    assert (await leader.admin.PutGroup(put)).group_wide
+    assert lookup.group(leader.host.shards[0].view, GROUP).attempts_max == 7
+    (delivery,) = await fetched(leader, refund_expired=True, lease_ms=LONG_MS, start_at=messaging_pb2.START_AT_LATEST)
+    assert await release(leader, delivery) == [messaging_pb2.LEASE_RESULT_OK]
+    (again,) = await fetched(leader, refund_expired=True, lease_ms=LONG_MS)
     assert (texts_of([again]), again.attempt, again.suspect) == (["after"], 2, False)
-    await begin_attempt(first, again)
-    assert machine_version(command for each in first.host.shards.values() for command in each.commands) <= 10
+    await begin_attempt(leader, again)
+    assert machine_version(command for each in leader.host.shards.values() for command in each.commands) <= 10
 
 
-async def test_refunds_stay_in_force_while_a_node_is_down(first):
-    await one_queue(first)
-    await publish(first, "a")
-    (delivery,) = await fetched(first, refund_expired=True, lease_ms=LONG_MS)
-    first.host.connected -= {"node-3"}
-    first.node.parts.cluster._reported_versions.clear()
-    await release(first, delivery)
-    assert [each.attempt for each in await fetched(first)] == [1]
+async def test_refunds_stay_in_force_while_a_node_is_down(leader):
+    await one_queue(leader)
+    await publish(leader, "a")
+    (delivery,) = await fetched(leader, refund_expired=True, lease_ms=LONG_MS)
+    leader.host.connected -= {"node-3"}
+    leader.node.parts.cluster._reported_versions.clear()
+    await release(leader, delivery)
+    assert [each.attempt for each in await fetched(leader)] == [1]
 
 
 async def test_a_half_closed_subscription_is_sent_what_was_being_leased(instant):
@@ -207,18 +207,18 @@ async def test_deliveries_behind_a_blocked_write_are_released(instant, monkeypat
     await until(lambda: standing(shard) == (still_leased, 3 - still_leased))
 
 
-async def test_calls_about_a_deleted_topic_do_not_touch_its_successor(first):
-    await one_queue(first)
-    await publish(first, "old")
-    consumer = await Subscriber(first, lease_ms=LONG_MS).start()
+async def test_calls_about_a_deleted_topic_do_not_touch_its_successor(leader):
+    await one_queue(leader)
+    await publish(leader, "old")
+    consumer = await Subscriber(leader, lease_ms=LONG_MS).start()
     old = (await consumer.read()).delivery
-    await first.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
-    for call in (consumer.read(), release(first, old)):
+    await leader.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name=TOPIC), timeout=SECONDS)
+    for call in (consumer.read(), release(leader, old)):
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await call
         assert error_info(refused.value).reason == "UNKNOWN_TOPIC"
-    shard = first.host.shards[(await first.create_topic(queue_count=3)).queue_shards[0]]
-    await publish(first, "new", queue_count=3)
-    await fetched(first, lease_ms=LONG_MS)
-    assert await release(first, old) == [messaging_pb2.LEASE_RESULT_LOST]
+    shard = leader.host.shards[(await leader.create_topic(queue_count=3)).queue_shards[0]]
+    await publish(leader, "new", queue_count=3)
+    await fetched(leader, lease_ms=LONG_MS)
+    assert await release(leader, old) == [messaging_pb2.LEASE_RESULT_LOST]
     assert standing(shard) == (1, 0)

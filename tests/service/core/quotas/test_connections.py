@@ -20,9 +20,9 @@ PUBLISH = pb.ProduceRequest(publish=pb.PublishRequest(batches=[batch("acme/t", b
 
 
 @pytest.fixture
-async def instant(tmp_path, made):
+async def instant(tmp_path, authority):
     """A node whose gateways have certificates, and may therefore name their clients."""
-    async with running(tmp_path, instant=True, **as_peer(made.issue("node-1"))) as node:
+    async with running(tmp_path, instant=True, **as_peer(authority.issue("node-1"))) as node:
         yield node
 
 
@@ -33,7 +33,7 @@ async def ask(stream, request):
 
 @pytest.mark.sample(1, rest="long")
 @pytest.mark.parametrize(("through_gateway", "user"), [(False, ""), (True, "acme/bob")])
-async def test_a_connection_beyond_the_quota_can_only_decide(instant, made, through_gateway, user):
+async def test_a_connection_beyond_the_quota_can_only_decide(instant, authority, through_gateway, user):
     tenants = admin_of(instant.node.parts.broker).tenants
     await tenants.create_tenant(SYSTEM, "acme", {})
     await (tenants.update_user_quotas if user else tenants.update_tenant)(SYSTEM, user or "acme", {"connections": 1})
@@ -42,7 +42,7 @@ async def test_a_connection_beyond_the_quota_can_only_decide(instant, made, thro
     async with AsyncExitStack() as stack:
         address, core = str(instant.node.address), instant.node.parts.core
         if through_gateway:
-            own = as_peer(made.issue("gateway-1", is_gateway=True))
+            own = as_peer(authority.issue("gateway-1", is_gateway=True))
             gateway = (await stack.enter_async_context(linked(address, **own))).gateway
             address, core = gateway.address, gateway.core
         channels = [grpc.aio.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1)]) for _ in range(2)]

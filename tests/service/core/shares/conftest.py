@@ -47,9 +47,9 @@ def mqtt_port(serving):
 
 
 @pytest.fixture
-async def node_server(tmp_path, made):
+async def node_server(tmp_path, authority):
     async with AsyncExitStack() as stack:
-        options = LIMITS | as_peer(made.issue("node-1"))
+        options = LIMITS | as_peer(authority.issue("node-1"))
         node = await stack.enter_async_context(running(tmp_path, instant=True, **options))
         users, keys = Users(node), {}
         for tenant in ("acme", "bolt"):
@@ -64,9 +64,9 @@ async def node_server(tmp_path, made):
 
 
 @pytest.fixture
-async def gateway_server(node_server, made):
+async def gateway_server(node_server, authority):
     async with AsyncExitStack() as stack:
-        options = LIMITS | as_peer(made.issue("gateway-1", is_gateway=True))
+        options = LIMITS | as_peer(authority.issue("gateway-1", is_gateway=True))
         gateway = (await stack.enter_async_context(linked(node_server.address, **options))).gateway
         http = Http(await stack.enter_async_context(aiohttp.ClientSession()), gateway.api_url, node_server.http.node)
         yield Server(gateway.core, gateway.address, mqtt_port(gateway._serving), http, node_server.keys, stack)

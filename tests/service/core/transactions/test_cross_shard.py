@@ -159,21 +159,21 @@ async def test_it_is_refused_while_a_member_may_be_of_a_version_that_does_not_kn
         assert (await transaction.coordinate()).joint
 
 
-async def test_once_all_members_support_it_a_down_node_does_not_block_it(first: Running) -> None:
+async def test_once_all_members_support_it_a_down_node_does_not_block_it(leader: Running) -> None:
     """This holds even if the leader has restarted since, and has heard nothing from its peers."""
-    transaction = Transaction(first, await first.create_topic())
-    first.host.connected -= {"node-2", "node-3"}
-    first.node.parts.cluster._reported_versions.clear()
+    transaction = Transaction(leader, await leader.create_topic())
+    leader.host.connected -= {"node-2", "node-3"}
+    leader.node.parts.cluster._reported_versions.clear()
     part = await transaction.take_part()
     whole = await transaction.coordinate(*part.batches)
-    await commit(first, handle(whole.batches[0], 2))
+    await commit(leader, handle(whole.batches[0], 2))
     await until(lambda: lookup.in_doubt_total(transaction.view(AWAY)) == 0)
     assert transaction.visible() == [2, 2]
 
 
 @pytest.fixture
 async def unwritten(tmp_path: Path) -> AsyncIterator[Running]:
-    """Like `first`, but the members' state machine version is not stored, and will not be."""
+    """Like `leader`, but the members' state machine version is not stored, and will not be."""
     async with running(tmp_path, instant=True, members=MEMBERS) as node:
         node.node.parts.shards.resolvers.stop()
         node.host.connected |= {"node-2", "node-3"}

@@ -101,11 +101,13 @@ def stored(tally, topic):
         pytest.param((5, SMALL | PARTIAL), (1, SMALL), "auto", marks=pytest.mark.soak),
     ],
 )
-def test_a_restore_has_every_transfer_up_to_the_backup_and_applies_new_ones(bare, tmp_path, old, new, forwarding):
+def test_a_restore_has_every_transfer_up_to_the_backup_and_applies_new_ones(bare_cli, tmp_path, old, new, forwarding):
     sender, receiver, numbers, url = Bank(tmp_path / "a.db"), Bank(tmp_path / "b.db"), count(), tmp_path / "backups"
 
     def cli(*words):
-        return bare("--server", cluster.addresses, "--timeout", "60s", "--forwarding", forwarding, "-o", "json", *words)
+        return bare_cli(
+            "--server", cluster.addresses, "--timeout", "60s", "--forwarding", forwarding, "-o", "json", *words
+        )
 
     def wait_for_credits():
         wait_for("each transfer to be credited once", lambda: sorted(receiver.numbers()) == sorted(sender.numbers()))
@@ -148,7 +150,7 @@ def test_a_restore_has_every_transfer_up_to_the_backup_and_applies_new_ones(bare
 
 
 @pytest.mark.soak
-def test_a_backup_starts_again_when_the_node_that_it_reads_is_killed(bare, tmp_path):
+def test_a_backup_starts_again_when_the_node_that_it_reads_is_killed(bare_cli, tmp_path):
     url = tmp_path / "backups"
     with Cluster.create(tmp_path, 3, SMALL) as cluster, ThreadPoolExecutor() as pool:
         cluster.start()
@@ -156,11 +158,11 @@ def test_a_backup_starts_again_when_the_node_that_it_reads_is_killed(bare, tmp_p
         with Tally(cluster.url, timeout_s=60) as tally:
             for _ in range(40):
                 tally.publish("files", bytes(500_000))
-        (queue,) = bare("--server", cluster.addresses, "topic", "show", "files", "-o", "json").data["queues"]
+        (queue,) = bare_cli("--server", cluster.addresses, "topic", "show", "files", "-o", "json").data["queues"]
         words = "--server", cluster.addresses, "backup", "create", str(url), "--max-rate", "2MB/s", "-o", "json"
-        backup = pool.submit(bare, *words)
+        backup = pool.submit(bare_cli, *words)
         wait_for("the first chunk", (url / "chunks").exists)
         cluster.node(cluster.leaders()[queue["shard"]]).kill()
         done = backup.result()
     assert ("Starting again" in done.err, done.data["size_bytes"] // 500_000) == (True, 40)
-    assert bare("backup", "verify", str(url)).code == 0
+    assert bare_cli("backup", "verify", str(url)).code == 0

@@ -125,7 +125,7 @@ async def test_a_long_run_of_tombstones_is_cleared_for_the_next_attempt(node, mo
     assert b"orders" in await node.read(admin.BACKUP_PART_STATE)
 
 
-async def test_an_entry_that_exceeds_a_grpc_message_is_backed_up(bare, tmp_path):
+async def test_an_entry_that_exceeds_a_grpc_message_is_backed_up(bare_cli, tmp_path):
     settings = {"shards": "1", "ballast_bytes": "0", "entry_bytes_max": str(8 << 20)}
     async with running(tmp_path, instant=False, **settings) as served:
         node = Node(served)
@@ -139,7 +139,7 @@ async def test_an_entry_that_exceeds_a_grpc_message_is_backed_up(bare, tmp_path)
         node.shard.resume()
         await published
         words = "--server", str(served.node.address), "--timeout", "60s", "backup", "create", str(tmp_path / "backups")
-        done = await asyncio.to_thread(bare, *words)
+        done = await asyncio.to_thread(bare_cli, *words)
     assert done.code == 0, done.err
     repository = Repository(open_storage(str(tmp_path / "backups")))
     (chunk,) = repository.read_chunks(repository.read_manifest(repository.find()).shards[0].bodies)

@@ -90,9 +90,9 @@ def url(tmp_path):
 
 
 @pytest.fixture
-def cli(bare, source):
+def cli(bare_cli, source):
     def run(*words, at=source, code=0):
-        done = bare("--server", at.addresses, "--timeout", "60s", *map(str, words), "-o", "json")
+        done = bare_cli("--server", at.addresses, "--timeout", "60s", *map(str, words), "-o", "json")
         assert done.code == code, done.err
         return done.error if code else done.data
 

@@ -36,8 +36,8 @@ def repository(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def backup(bare, repository):
-    return lambda line: bare("backup", *line.split(), "-o", "json")
+def backup(bare_cli, repository):
+    return lambda line: bare_cli("backup", *line.split(), "-o", "json")
 
 
 @pytest.mark.parametrize(

@@ -179,13 +179,13 @@ async def is_created(hooks):
 
 
 @pytest.mark.long
-async def test_a_gateway_sends_for_nodes_that_may_not(tmp_path, receiver, made):
-    async with webhook_node(tmp_path, receiver, webhook_targets="", **as_peer(made.issue("node-1"))) as hooks:
+async def test_a_gateway_sends_for_nodes_that_may_not(tmp_path, receiver, authority):
+    async with webhook_node(tmp_path, receiver, webhook_targets="", **as_peer(authority.issue("node-1"))) as hooks:
         await Users(hooks.node).grant_all("ann")
         await Users(hooks.node).enforce()
         with pytest.raises(Refused, match="may send webhooks"):
             await hooks.create(by=ANN)
-        certificate = as_peer(made.issue("gateway-1", is_gateway=True))
+        certificate = as_peer(authority.issue("gateway-1", is_gateway=True))
         async with linked(hooks.node.node.address, webhook_targets=receiver.address, **certificate):
             await eventually(lambda: is_created(hooks))
             await hooks.publish(1)
@@ -195,13 +195,15 @@ async def test_a_gateway_sends_for_nodes_that_may_not(tmp_path, receiver, made):
 
 
 @pytest.mark.long
-async def test_a_worker_that_missed_a_deletion_sends_nothing_for_a_successor(tmp_path, receiver, made, monkeypatch):
+async def test_a_worker_that_missed_a_deletion_sends_nothing_for_a_successor(
+    tmp_path, receiver, authority, monkeypatch
+):
     settings = {"webhook_targets": "", "orphan_after_ms": "0", "check_after_ms": "1000"}
-    async with webhook_node(tmp_path, receiver, **settings, **as_peer(made.issue("node-1"))) as hooks:
+    async with webhook_node(tmp_path, receiver, **settings, **as_peer(authority.issue("node-1"))) as hooks:
         users, errors = Users(hooks.node), {}
         await users.grant_all("ann")
         await users.enforce()
-        certificate = as_peer(made.issue("gateway-1", is_gateway=True))
+        certificate = as_peer(authority.issue("gateway-1", is_gateway=True))
         async with linked(hooks.node.node.address, webhook_targets=receiver.address, **certificate):
             await eventually(lambda: is_created(hooks))
             await hooks.create("shop", "", by=ANN)

@@ -86,10 +86,10 @@ async def test_neither_a_redirect_nor_a_proxy_variable_is_followed(receiver, mon
         assert not other.requests
 
 
-async def test_the_certificate_and_its_name_are_verified(made):
-    files, tls = made.issue("shop.test"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+async def test_the_certificate_and_its_name_are_verified(authority):
+    files, tls = authority.issue("shop.test"), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(files.certificate, files.key)
-    trusting = ssl.create_default_context(cafile=made.path)
+    trusting = ssl.create_default_context(cafile=authority.path)
     async with Receiver(tls=tls) as receiver:
         assert "certificate verify failed" in (await ask(receiver.url)).error
         assert "mismatch" in (await ask(f"https://other.test:{receiver.port}", "*, 127.0.0.1", tls=trusting)).error

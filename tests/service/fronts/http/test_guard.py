@@ -67,54 +67,56 @@ async def test_where_a_proxy_changes_the_host_only_the_browser_can_vouch_for_an_
 
 
 @pytest.mark.long
-async def test_the_api_needs_tls_and_a_certificate_where_scrapers_need_neither(tmp_path: Path, made: Authority) -> None:
-    async with http_node(tmp_path, operators="alice", **tls_options(made, requires_certificate=True)) as http:
+async def test_the_api_needs_tls_and_a_certificate_where_scrapers_need_neither(
+    tmp_path: Path, authority: Authority
+) -> None:
+    async with http_node(tmp_path, operators="alice", **tls_options(authority, requires_certificate=True)) as http:
         plain = http.url.replace("https:", "http:")
         assert (await http.send("GET /metrics", plain)).status == 200
-        assert (await http.send("GET /health", ssl=client_tls(made))).status == 200
+        assert (await http.send("GET /health", ssl=client_tls(authority))).status == 200
         claim = {SUPERVISOR_HEADER: " alice", "X-Forwarded-Proto": "https"}
         assert (await http.send("GET /v1/topics", plain, headers=claim)).problem == (403, "TLS_REQUIRED")
-        assert (await http.send("GET /v1/topics", ssl=client_tls(made))).problem == (403, "CERTIFICATE_REQUIRED")
+        assert (await http.send("GET /v1/topics", ssl=client_tls(authority))).problem == (403, "CERTIFICATE_REQUIRED")
         with pytest.raises(aiohttp.ClientError):
-            await http.send("GET /v1/topics", ssl=client_tls(made, "alice", Authority(tmp_path / "other")))
-        assert (await http.send(REMOVE, ssl=client_tls(made, "bob"))).problem == (403, "NOT_AN_OPERATOR")
-        assert (await http.send(REMOVE, ssl=client_tls(made, "alice"))).status == 409
+            await http.send("GET /v1/topics", ssl=client_tls(authority, "alice", Authority(tmp_path / "other")))
+        assert (await http.send(REMOVE, ssl=client_tls(authority, "bob"))).problem == (403, "NOT_AN_OPERATOR")
+        assert (await http.send(REMOVE, ssl=client_tls(authority, "alice"))).status == 409
 
 
-async def test_a_certificate_that_is_not_required_names_no_principal(tmp_path: Path, made: Authority) -> None:
-    async with http_node(tmp_path, operators="alice", client_ca=str(made.path), **tls_options(made)) as http:
-        await http.ok("GET /v1/topics", ssl=client_tls(made))
-        assert (await http.send(REMOVE, ssl=client_tls(made, "alice"))).problem == (403, "NOT_AN_OPERATOR")
+async def test_a_certificate_that_is_not_required_names_no_principal(tmp_path: Path, authority: Authority) -> None:
+    async with http_node(tmp_path, operators="alice", client_ca=str(authority.path), **tls_options(authority)) as http:
+        await http.ok("GET /v1/topics", ssl=client_tls(authority))
+        assert (await http.send(REMOVE, ssl=client_tls(authority, "alice"))).problem == (403, "NOT_AN_OPERATOR")
 
 
 async def test_only_the_supervisors_secret_can_name_a_principal(
-    tmp_path: Path, made: Authority, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(SUPERVISOR_SECRET, "secret")
-    async with http_node(tmp_path, operators="alice", **tls_options(made, requires_certificate=True)) as http:
+    async with http_node(tmp_path, operators="alice", **tls_options(authority, requires_certificate=True)) as http:
         plain = http.url.replace("https:", "http:")
         for claim, status in [("secret alice", 409), ("secret bob", 403), ("secre alice", 403), ("é alice", 403)]:
             assert (await http.send(REMOVE, plain, headers={SUPERVISOR_HEADER: claim})).status == status
 
 
-async def test_listen_http_moves_the_api_away_from_the_metrics_port(tmp_path: Path, made: Authority) -> None:
+async def test_listen_http_moves_the_api_away_from_the_metrics_port(tmp_path: Path, authority: Authority) -> None:
     metrics = f"127.0.0.1:{free_port()}"
-    async with http_node(tmp_path, listen_metrics=metrics, listen_http="127.0.0.1:0", **tls_options(made)) as http:
-        await http.ok("GET /v1/topics", ssl=client_tls(made))
+    async with http_node(tmp_path, listen_metrics=metrics, listen_http="127.0.0.1:0", **tls_options(authority)) as http:
+        await http.ok("GET /v1/topics", ssl=client_tls(authority))
         assert (await http.send("GET /health", f"http://{metrics}")).status == 200
         assert (await http.send("GET /v1/topics", f"http://{metrics}")).problem == (404, "UNKNOWN_PATH")
 
 
 async def test_a_metrics_port_beyond_loopback_serves_only_the_pages(
-    tmp_path: Path, made: Authority, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, authority: Authority, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port, start = free_port(), front.HttpServer.start
     # The settings say "everywhere", and the test stays on loopback.
     monkeypatch.setattr(
         front.HttpServer, "start", lambda own, _, *more, **named: start(own, "127.0.0.1", *more, **named)
     )
-    async with http_node(tmp_path, listen_metrics=f"0.0.0.0:{port}", **tls_options(made)) as http:
-        url, tls = f"https://127.0.0.1:{port}", client_tls(made)
+    async with http_node(tmp_path, listen_metrics=f"0.0.0.0:{port}", **tls_options(authority)) as http:
+        url, tls = f"https://127.0.0.1:{port}", client_tls(authority)
         assert http.url == ""
         assert (await http.send("GET /metrics", url, ssl=tls)).status == 200
         for path in ("/v1/topics", "/openapi.json"):

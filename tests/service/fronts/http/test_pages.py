@@ -95,11 +95,11 @@ async def test_an_unhealthy_node_answers_503() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("uses_tls", [False, True])
 async def test_health_is_answered_while_hundreds_of_connections_are_idle(
-    made: Authority, uses_tls: bool, monkeypatch: pytest.MonkeyPatch
+    authority: Authority, uses_tls: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "HEAD_S_MAX", 600)
-    context = ssl.create_default_context(cafile=made.path) if uses_tls else None
-    async with serving(**(tls_options(made) if uses_tls else {})) as port, AsyncExitStack() as stack:
+    context = ssl.create_default_context(cafile=authority.path) if uses_tls else None
+    async with serving(**(tls_options(authority) if uses_tls else {})) as port, AsyncExitStack() as stack:
         readers = await idle(stack, port, 5 * max(HANDSHAKES_MAX, server.SPARE_CONNECTIONS))
         for _ in range(3):
             assert (await exchange(port, HEALTH, context)).startswith(b"HTTP/1.1 200 OK")
@@ -108,9 +108,11 @@ async def test_health_is_answered_while_hundreds_of_connections_are_idle(
 
 
 @pytest.mark.parametrize("uses_tls", [False, True])
-async def test_a_silent_connection_is_closed(made: Authority, uses_tls: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_connection_is_closed(
+    authority: Authority, uses_tls: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(server, "HEAD_S_MAX", 0.05)
-    async with serving(**(tls_options(made) if uses_tls else {})) as port:
+    async with serving(**(tls_options(authority) if uses_tls else {})) as port:
         assert await exchange(port, b"") == b""
 
 
