@@ -284,13 +284,9 @@ def delete(dialect: str, group: str, identities: Sequence[str]) -> Plain:
     """Delete the rows of transactions that the broker has confirmed."""
     # Use a READ COMMITTED transaction. Otherwise MySQL takes gap locks, which block the application's inserts.
     yield from begin_watched(dialect)
-    delete_from = "DELETE FROM tallymq_outbox"
-    if dialect == "mysql":
-        # Without the hint, MySQL scans the table and waits for each row of an open application transaction.
-        delete_from = "DELETE gone FROM tallymq_outbox AS gone FORCE INDEX (tallymq_outbox_group)"
-    for chunk, marks in chunks(identities):
-        where = f"producer_group = ? AND refusal IS NULL AND txn_id IN ({marks})"
-        yield Statement(f"{delete_from} WHERE {where}", [group, *chunk])
+    # Delete by row id. A DELETE by transaction id may scan on MariaDB, and wait for the rows of open transactions.
+    numbers = yield from rows.shipped_in(group, identities)
+    yield from rows.delete(dialect, numbers)
     yield Statement("COMMIT")
 
 

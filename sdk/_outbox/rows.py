@@ -150,6 +150,16 @@ def named(names: Sequence[bytes]) -> Generator[Statement, Rows, list[int]]:
     return found
 
 
+def shipped_in(group: str, identities: Sequence[str]) -> Generator[Statement, Rows, list[int]]:
+    """Return the ids of the rows that were shipped as half messages of these transactions, and are not set aside."""
+    numbers: list[int] = []
+    for chunk, marks in chunks(identities):
+        where = f"producer_group = ? AND refusal IS NULL AND txn_id IN ({marks})"
+        found = yield Statement(f"SELECT row_id FROM tallymq_outbox WHERE {where}", [group, *chunk])  # noqa: S608 - only "?"
+        numbers += [number(each) for (each,) in found.rows]
+    return numbers
+
+
 def delete(dialect: str, numbers: Sequence[int]) -> Plain:
     """Delete rows, in a shipper's transaction."""
     if dialect == "postgresql" and numbers:

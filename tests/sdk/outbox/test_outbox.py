@@ -237,6 +237,26 @@ async def test_shipping_waits_for_no_open_transaction(database: Database, checke
     assert left is None or (len(left.shipped), len(left.rows)) == (0, len(messages))
 
 
+async def test_deleting_many_transactions_waits_for_no_open_one(database: Database, checker: Checker) -> None:
+    from tallymq._base.records import outgoing
+
+    messages = [outgoing("t", b"")] * 250  # From about 200 ids on, MariaDB reads all of a group's rows.
+    stack, connection = begin(database)
+    with contextlib.closing(connection):
+        drive(stack, connection, outbox.defer("bank", messages))
+        stack.commit(connection)
+        lease = await checker.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+        names = [(row.number, f"{row.number:032x}") for row in lease.rows]
+        assert await checker.run(lambda dialect: halves.record(dialect, lease, names))
+        if database.waits:
+            stack.begin(connection)
+            drive(stack, connection, outbox.defer("bank", messages[:1]))
+        await checker.run(lambda dialect: halves.delete(dialect, "bank", [name for _number, name in names[1:]]))
+        stack.commit(connection)
+    left = await checker.run(lambda dialect: leases.claim(dialect, "bank", "a"))
+    assert list(left.shipped) == names[:1]
+
+
 async def test_a_connection_that_is_kept_sees_what_others_committed(database: Database) -> None:
     from tallymq._base.records import outgoing
 
