@@ -16,7 +16,7 @@ def errors(caplog):
     return [record for record in caplog.records if record.levelno >= logging.ERROR]
 
 
-@pytest.mark.parametrize("broker", ["place", "cluster"])
+@pytest.mark.parametrize("broker", ["memory_broker", "cluster"])
 @pytest.mark.parametrize(("error", "attempt"), [(KeyError("to"), 2), (RetryLater(0.001), 2), (Reject("closed"), 1)])
 def test_the_final_exception_is_an_error_under_the_operators_policy(request, caplog, broker, error, attempt):
     name = f"t-{secrets.token_hex(6)}"

@@ -42,7 +42,7 @@ def drain(tally, count, topic="t", **options):
     return found
 
 
-@pytest.mark.parametrize("where", ["place", pytest.param("cluster", marks=pytest.mark.long)])
+@pytest.mark.parametrize("where", ["memory_broker", pytest.param("cluster", marks=pytest.mark.long)])
 def test_each_outcome_takes_effect_before_the_loop_ends(where, request):
     name = f"t-{secrets.token_hex(6)}"
     with Tally(request.getfixturevalue(where).url) as tally:
