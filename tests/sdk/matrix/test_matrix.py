@@ -50,8 +50,8 @@ def observe():
 
 
 @pytest.fixture
-def database(unique_name, request, tmp_path):
-    return adapters.bank_of(request, tmp_path, SETUPS[unique_name].driver.name)
+def database(name, request, tmp_path):
+    return adapters.bank_of(request, tmp_path, SETUPS[name].driver.name)
 
 
 @pytest.mark.parametrize("name", cases(refused=False))
