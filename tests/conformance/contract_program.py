@@ -8,7 +8,7 @@ import json
 import logging
 import secrets
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -17,7 +17,7 @@ import psycopg
 import xxhash
 
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.conformance.python_program import Command, Publish, handler_ids, obey, serve
+from tests.conformance.python_program import Command, Publish, Service, handler_ids, obey, serve
 from tests.support.contract import NAMING, STATEMENTS
 
 BEGIN = "BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE"
@@ -138,14 +138,14 @@ class Client:
 
 
 @asynccontextmanager
-async def service(settings: Command, pool: Any) -> AsyncIterator[Callable[[str], Awaitable[None]]]:
+async def service(settings: Command, pool: Any) -> AsyncIterator[Service]:
     url = "postgresql://{user}@{host}:{port}/{name}".format(**settings["database"])
     command = ["--server", settings["node"], "relay", url, "--group", settings["service"]]
     relay = await asyncio.create_subprocess_exec(sys.executable, "-m", "tallymq.cli", *command, stdout=sys.stderr)
     async with grpc.aio.insecure_channel(settings["node"], [("grpc.enable_http_proxy", 0)]) as channel:
         client = Client(settings, pool, channel)
         receivers = [asyncio.create_task(client.receive(url))] if settings["topic"] else []
-        yield client.send
+        yield {"begin": lambda command: client.send(command["id"])}
         for receiver in receivers:
             receiver.cancel()
     relay.kill()

@@ -2,14 +2,14 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import grpc
 
 from tallymq.proto import broker_pb2, broker_pb2_grpc
-from tests.conformance.python_program import Command, handler_ids, obey, serve
+from tests.conformance.python_program import Command, Service, handler_ids, obey, serve
 
 
 class FaultyClient:
@@ -78,14 +78,14 @@ class FaultyClient:
 
 
 @asynccontextmanager
-async def faulty_service(settings: Command, pool: Any) -> AsyncIterator[Callable[[str], Awaitable[None]]]:
+async def faulty_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
     # It sends no pings, and does not wait for its handlers at the end.
     async with grpc.aio.insecure_channel(settings["node"], [("grpc.enable_http_proxy", 0)]) as channel:
         client = FaultyClient(settings, pool, channel)
         tasks = [
             asyncio.create_task(loop()) for loop in [client.answer_checks, *[client.consume] * settings["workers"]]
         ]
-        yield lambda identifier: client.transact({"event": "ready", "id": identifier})
+        yield {"begin": lambda command: client.transact({"event": "ready", "id": command["id"]})}
         for task in tasks:
             task.cancel()
 

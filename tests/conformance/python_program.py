@@ -6,18 +6,24 @@ import json
 import logging
 import os
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Any
 
 import aiomysql
+from opentelemetry import context, propagate, trace
 from psycopg_pool import AsyncConnectionPool
 
-from tallymq import AsyncTally, Message, Reject, TallyError
+from tallymq import AsyncTally, Health, Message, Reject, Retry, TallyError, Tls
 
 Command = dict[str, Any]
 Publish = Callable[[str, str, dict[str, str]], Awaitable[None]]
 """Publishes a topic, a key and a body in the transaction."""
+Service = dict[str, Callable[[Command], Any]]
+"""The functions of a running service, by command."""
 
 queues: dict[str, asyncio.Queue[Command]] = {}
 handler_ids = (f"h{number}" for number in itertools.count(1))
@@ -27,12 +33,55 @@ class Fatal(BaseException):
     """What `except Exception` misses."""
 
 
+@dataclass
+class Values:
+    name: str
+    id: int
+    amount: Decimal
+    time: datetime
+
+
 def emit(event: str, **fields: object) -> None:
-    print(json.dumps({"event": event, **fields}), flush=True)
+    # One write, because other threads may log.
+    sys.stdout.write(json.dumps({"event": event, **fields}) + "\n")
+    sys.stdout.flush()
+
+
+def trace_id() -> str:
+    span = trace.get_current_span().get_span_context()
+    return trace.format_trace_id(span.trace_id) if span.is_valid else ""
+
+
+class LogEvents(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        level = "warning" if record.levelno == logging.WARNING else "error"
+        emit("log", level=level, text=self.format(record), trace_id=trace_id())
+
+
+@contextmanager
+def tracing() -> Iterator[None]:
+    """Report spans, also those of psycopg. OpenTelemetry has no instrumentation of aiomysql."""
+    from opentelemetry.instrumentation.psycopg import PsycopgInstrumentor
+    from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+
+    class SpanEvents(SpanProcessor):
+        def on_end(self, span: ReadableSpan) -> None:
+            emit("span", name=span.name, trace_id=trace.format_trace_id(span.context.trace_id))
+
+    # A process can set its provider only once.
+    if not isinstance(trace.get_tracer_provider(), TracerProvider):
+        provider = TracerProvider()
+        provider.add_span_processor(SpanEvents())
+        trace.set_tracer_provider(provider)
+    PsycopgInstrumentor().instrument()
+    yield
+    PsycopgInstrumentor().uninstrument()
 
 
 def open_pool(settings: Command) -> AbstractAsyncContextManager:
     database = settings["database"]
+    if database is None:
+        return nullcontext()
     place = {name: database[name] for name in ("host", "port", "user")}
     if database["kind"] == "mysql":
         return aiomysql.create_pool(db=database["name"], maxsize=settings["pool_size"], autocommit=True, **place)
@@ -44,12 +93,24 @@ def borrow(pool: Any) -> AbstractAsyncContextManager:
     return pool.connection() if isinstance(pool, AsyncConnectionPool) else pool.acquire()
 
 
-async def obey(first_event: Command, pool: Any, db: Any, publish: Publish) -> None:
+async def run_in_pool(pool: Any, sql: str) -> None:
+    async with borrow(pool) as db, db.cursor() as cursor:
+        await cursor.execute(sql)
+
+
+async def next_command(queue: asyncio.Queue[Command], ignores_cancel: bool) -> Command:
+    while ignores_cancel:
+        with suppress(asyncio.CancelledError):
+            return await queue.get()
+    return await queue.get()
+
+
+async def obey(first_event: Command, pool: Any, db: Any, publish: Publish, ignores_cancel: bool = False) -> None:
     """Run a transaction's commands, until one of them ends it."""
     queue = queues[first_event["id"]] = asyncio.Queue()
     emit(**first_event)
     last_error: Exception = RuntimeError("the application failed")
-    while (command := await queue.get())["command"] in {"sql", "pool_sql", "publish"}:
+    while (command := await next_command(queue, ignores_cancel))["command"] in {"sql", "pool_sql", "publish"}:
         try:
             await run_step(command, pool, db, publish)
         except Exception as error:  # noqa: BLE001 - the runner judges it
@@ -67,41 +128,103 @@ async def run_step(command: Command, pool: Any, db: Any, publish: Publish) -> No
             async with db.cursor() as cursor:
                 await cursor.execute(command["sql"])
         case "pool_sql":
-            async with borrow(pool) as other, other.cursor() as cursor:
-                await cursor.execute(command["sql"])
+            await run_in_pool(pool, command["sql"])
         case "publish":
             await publish(command["topic"], command["key"], {"label": command["label"]})
 
 
-@asynccontextmanager
-async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Callable[[str], Awaitable[None]]]:
-    """Run a service, and yield the function that runs a sender's transaction."""
-    url = f"tally://{settings['node']}"
-    tally = AsyncTally(url, service=settings["service"], database=pool, check_after_s=settings["check_after_ms"] / 1000)
+def client_options(settings: Command) -> dict[str, Any]:
+    options = {name: settings[name] for name in ("service", "circuit_breaker", "fail_fast") if name in settings}
+    options["check_after_s"] = settings["check_after_ms"] / 1000
+    if settings.get("tls"):
+        options["tls"] = Tls(**settings["tls"])
+    if settings.get("token_file"):
+        options["credential_file"] = settings["token_file"]
+    if settings.get("timeout_ms"):
+        options["timeout_s"] = settings["timeout_ms"] / 1000
+    if settings.get("mode") == "relay":
+        options["mode"] = "outbox"
+    if settings.get("every_option"):
+        options["inbox_keep"] = "30d"
+    return options
 
-    async def transact(identifier: str) -> None:
+
+def consumer_options(settings: Command) -> dict[str, Any]:
+    options = {"ordered": "key", "concurrency": settings["workers"], "lease_s": settings["lease_ms"] / 1000}
+    if settings.get("max_attempts"):
+        options["retry"] = Retry(settings["max_attempts"], "100ms..100ms")
+    if settings.get("handler_timeout_ms"):
+        options["handler_timeout_s"] = settings["handler_timeout_ms"] / 1000
+    if settings.get("every_option"):
+        options["where"] = "absent IS NULL"
+    return options
+
+
+def body_of(command: Command) -> object:
+    if values := command.get("values"):
+        time = datetime.fromisoformat(values["time"])
+        return Values(values["name"], int(values["id"]), Decimal(values["amount"]), time)
+    return command["text"] if "text" in command else {"label": command["label"]}
+
+
+def read_payload(message: Message, kind: str | None) -> Command:
+    if kind == "text":
+        return {"label": message.key, "text": message.text()}
+    if kind == "values":
+        values = message.as_(Values)
+        time = values.time.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        strings = {"name": values.name, "id": str(values.id), "amount": str(values.amount), "time": time}
+        return {"label": message.key, "values": strings}
+    return message.json()
+
+
+def report_health(health: Health) -> None:
+    oldest = getattr(health, "oldest_handler", None)
+    handler = oldest and {"topic": oldest.topic, "running_ms": round(oldest.running_s * 1000)}
+    emit("health", live=health.is_live, ready=health.is_ready, problems=health.problems, oldest_handler=handler)
+
+
+@asynccontextmanager
+async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
+    tally = AsyncTally(f"tally://{settings['node']}", database=pool, **client_options(settings))
+
+    async def begin(command: Command) -> None:
         async with borrow(pool) as db, tally.transaction(db) as tx:
 
             async def publish(topic: str, key: str, body: dict[str, str]) -> None:
                 tx.publish(topic, body, key=key)
 
-            await obey({"event": "ready", "id": identifier}, pool, db, publish)
+            await obey({"event": "ready", "id": command["id"]}, pool, db, publish)
 
     async def handle(message: Message, db: Any) -> None:
-        event = {"event": "handling", "id": next(handler_ids), "attempt": message.attempt, **message.json()}
-        await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key))
+        event = {"event": "handling", "id": next(handler_ids), "attempt": message.attempt, "trace_id": trace_id()}
+        event |= read_payload(message, settings.get("payload"))
+        hangs = bool(settings.get("handler_timeout_ms"))
+        await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
 
-    if settings["topic"]:
-        options = {"concurrency": settings["workers"], "lease_s": settings["lease_ms"] / 1000}
-        tally.consumer(settings["topic"], ordered="key", **options)(handle)
+    async def handle_without_database(message: Message) -> None:
+        await handle(message, None)
+
+    for topic in settings.get("topics") or ():
+        tally.declare_topic(topic, order="key", queues=2)
+    for topic in filter(None, (settings["topic"], settings.get("other_topic"))):
+        tally.consumer(topic, **consumer_options(settings))(handle_without_database if pool is None else handle)
     async with tally:
         await tally.start()
-        yield transact
+        yield {
+            "begin": begin,
+            "send": lambda command: tally.publish(command["topic"], body_of(command), key=command["key"]),
+            "read": lambda _: run_in_pool(pool, "SELECT 1"),
+            "health": lambda _: report_health(tally.health()),
+        }
 
 
-async def report(identifier: str, transaction: Awaitable[None]) -> None:
+async def report(service: Service, command: Command) -> None:
+    identifier = command["id"]
+    if command.get("traceparent"):
+        context.attach(propagate.extract(command))
     try:
-        await transaction
+        await service[command["command"]](command)
     except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the runner judges it
         is_definite = error.definite if isinstance(error, TallyError) else isinstance(error, RuntimeError)
         emit("ended", id=identifier, outcome="failed" if is_definite else "unknown", error=repr(error))
@@ -114,26 +237,30 @@ async def read_commands(control: asyncio.Queue[Command]) -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
     async for line in stdin:
         command = json.loads(line)
-        is_control = command["command"] in {"start", "stop", "begin", "cancel"}
+        is_control = command["command"] in {"start", "stop", "begin", "cancel", "send", "read", "health"}
         (control if is_control else queues[command["id"]]).put_nowait(command)
     os._exit(0)
 
 
-async def serve(service: Callable[[Command, Any], AbstractAsyncContextManager], lacks: list[str]) -> None:
+async def serve(open_service: Callable[[Command, Any], AbstractAsyncContextManager], lacks: list[str]) -> None:
     control: asyncio.Queue[Command] = asyncio.Queue()
     tasks = {"stdin": asyncio.create_task(read_commands(control))}
     emit("hello", lacks=lacks)
     while settings := await control.get():
-        async with open_pool(settings) as pool, service(settings, pool) as transact:
-            emit("started")
-            while (command := await control.get())["command"] != "stop":
-                if command["command"] == "begin":
-                    tasks[command["id"]] = asyncio.create_task(report(command["id"], transact(command["id"])))
-                else:
-                    tasks[command["id"]].cancel()
+        with tracing() if settings.get("tracing") else nullcontext():
+            async with open_pool(settings) as pool, open_service(settings, pool) as service:
+                emit("started")
+                while (command := await control.get())["command"] != "stop":
+                    if command["command"] == "cancel":
+                        tasks[command["id"]].cancel()
+                    elif command["command"] == "health":
+                        service["health"](command)
+                    else:
+                        tasks[command["id"]] = asyncio.create_task(report(service, command))
         emit("stopped")
 
 
 if __name__ == "__main__":
     logging.basicConfig()
+    logging.getLogger("tallymq").addHandler(LogEvents(logging.WARNING))
     asyncio.run(serve(sdk_service, lacks=["pool"]))
