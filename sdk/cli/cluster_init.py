@@ -123,6 +123,7 @@ class Layout:
 @click.option("--san", "hosts", multiple=True, metavar="HOST", help="A load balancer's name; may be repeated.")
 @click.option("--shards", type=click.IntRange(1, 4096), help="The setting `shards`.")
 @click.option("--replication-factor", type=click.IntRange(3, 5), help="The setting `replication_factor`.")
+@click.option("--default-queues", type=click.IntRange(1, 1024), help="The setting `default_queues`.")
 @pass_run
 def cluster_init(
     run: Run,
@@ -133,6 +134,7 @@ def cluster_init(
     hosts: tuple[str, ...],
     shards: int | None,
     replication_factor: int | None,
+    default_queues: int | None,
 ) -> None:
     """Write the certificates and configuration of a new cluster of three to five machines.
 
@@ -142,7 +144,13 @@ def cluster_init(
     members = _parse_machines(machines)
     check_names((), hosts)
     name, out = run.settings.get("cluster") or "tallymq", out.expanduser()
-    shared = {"cluster": name, "data": str(data), "shards": shards, "replication_factor": replication_factor}
+    shared = {
+        "cluster": name,
+        "data": str(data),
+        "shards": shards,
+        "replication_factor": replication_factor,
+        "default_queues": default_queues,
+    }
     layout = Layout(members, shared, config_dir, hosts)
     with new_folder(out, "Choose another --out. `tallymq node add` adds a node to an existing cluster.") as draft:
         layout.write(draft)

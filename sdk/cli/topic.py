@@ -100,7 +100,9 @@ topic.add_command(purge)
 )
 @click.argument("name", type=valid_text)
 @click.option(
-    "--queues", type=click.IntRange(1, 1024), help="Number of queues.  [default: 4; with --priority, 1 per priority]"
+    "--queues",
+    type=click.IntRange(1, 1024),
+    help="Number of queues.  [default: 4, or the setting `default_queues`; with --priority, 1 per priority]",
 )
 @click.option("--retention", type=duration, metavar="DURATION", help="Keep messages at least this long.  [default: 7d]")
 @click.option(

@@ -166,6 +166,7 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     _integer("grpc_window_bytes", 1 << 20, "bytes", 1 << 16, 64 << 20, "What a gRPC call may send per round trip."),
     _integer("produce_frames_max", 256, "frames", 1, 65_536, "Frames in flight on one produce stream."),
     _integer("produce_bytes_max", 16 << 20, "bytes", 1 << 20, 1 << 30, "Bytes in flight on one produce stream."),
+    _integer("default_queues", 0, "queues", 0, 1_024, "Queues of a new topic that names no number; 0: four."),
     Setting("spread_queues", "flag", False, "", "Spread the queues of every new topic over the shards."),
     Setting("validate_records", "flag", True, "", "Parse every record on arrival; lengths are checked in any case."),
     _integer(
@@ -257,6 +258,7 @@ AGREED = (
     "dead_letters_kept_ms",
     "audit_kept_ms",
     "audit_records_max",
+    "default_queues",
     "copies",
 )
 """Settings that a joining node inherits from the node that admits it. Its command line overrides all but `copies`."""
@@ -358,6 +360,7 @@ class ServerSettings:
     grpc_window_bytes: int
     produce_frames_max: int
     produce_bytes_max: int
+    default_queues: int
     spread_queues: bool
     validate_records: bool
     heartbeat_ms: int

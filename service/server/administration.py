@@ -60,7 +60,15 @@ class Administration:
         self.membership = add(MembershipAdmin(cluster, identity, absences, is_standalone=is_standalone))
         self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority, names.find))
         add(self.groups.filter_claims)
-        add(TopicAdmin(cluster, authorizer, draining, spread_queues=settings.spread_queues))
+        add(
+            TopicAdmin(
+                cluster,
+                authorizer,
+                draining,
+                spread_queues=settings.spread_queues,
+                default_queues=settings.default_queues,
+            )
+        )
         add(PurgeAdmin(cluster, authorizer))
         add(ReplayAdmin(cluster, pools))
         add(ReconciliationAdmin(cluster, pools))

@@ -16,7 +16,7 @@ def test_each_folder_is_all_that_its_node_needs(bare_cli, tmp_path):
     machines = ("MQ1.example.com.,", "b=10.0.0.2:8000/west", "fd00::3")
     options = ("--cluster", "bank", "--shards", "7", "--replication-factor", "3", "--san", "mq.example.com")
     paths = ("--out", str(out), "--config-dir", str(installed), "--data", str(tmp_path / "data"))
-    made = bare_cli("cluster", "init", *machines, *options, *paths, "-o", "json")
+    made = bare_cli("cluster", "init", *machines, *options, *paths, "--default-queues", "6", "-o", "json")
     assert {stat.S_IMODE(key.stat().st_mode) for key in out.rglob("*-key.pem")} == {0o600}
     found = []
     for item in made.data:
@@ -25,6 +25,7 @@ def test_each_folder_is_all_that_its_node_needs(bare_cli, tmp_path):
         check_settings(settings)
         assert certificate_warnings(settings) == []
         assert (settings.cluster, settings.shards, settings.copies) == ("bank", 7, 3)
+        assert settings.default_queues == 6
         assert [(str(each.peer), each.zone) for each in settings.members] == [
             ("mq1.example.com:7071", ""),
             ("10.0.0.2:8001", "west"),

@@ -80,11 +80,20 @@ class TopicStatus:
 class TopicAdmin:
     """Topic use cases."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, draining: Draining, *, spread_queues: bool) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        draining: Draining,
+        *,
+        spread_queues: bool,
+        default_queues: int = 0,
+    ) -> None:
         self._cluster = cluster
         self._authorizer = authorizer
         self._draining = draining
         self._spread_queues = spread_queues
+        self._default_queues = default_queues
         self._loads = ShardLoads(cluster)
 
     async def create_topic(
@@ -101,9 +110,9 @@ class TopicAdmin:
     ) -> TopicInfo:
         """Create a topic. Return once its queues exist on all their shards, or it is being deleted again."""
         check_topic(name, queue_count, retention_ms, retention_bytes)
-        if spread and self._topic(name) is None:
-            await self._loads.wait_for_elections()
-        shards = initial_shards(queue_count, ordered_by_key, options, await self._shards_for(spread))
+        if not queue_count and not options.priority:
+            queue_count = await self._default_queue_count(name)
+        shards = initial_shards(queue_count, ordered_by_key, options, await self._shards_for(name, spread))
         command = CreateTopic(
             name, shards, retention_ms or RETENTION_MS_DEFAULT, retention_bytes, ordered_by_key, options
         )
@@ -120,12 +129,11 @@ class TopicAdmin:
     ) -> tuple[TopicInfo, TopicInfo]:
         """Change a topic, and return it as it is and as it was. Return once all its shards have the change."""
         check_name(name, "name")
-        if changes.queue_count is not None:
-            await self._loads.wait_for_elections()
+        just_led = () if changes.queue_count is None else await self._loads.wait_for_elections()
         before = await self._read_topic(name)
         if before.deleting:
             raise Refused(Error.TOPIC_DELETING, name)
-        command = update_command(before, changes, await self._loads.least_loaded())
+        command = update_command(before, changes, await self._loads.least_loaded(just_led))
         after = updated(before, command)
         if after.options.topic_class != before.options.topic_class:
             _authorize_class(self._authorizer, principal, after.options.topic_class)
@@ -267,13 +275,23 @@ class TopicAdmin:
     def _topic(self, name: str) -> TopicInfo | None:
         return lookup.topic(self._cluster.metadata.view, name)
 
-    async def _shards_for(self, spread: bool) -> list[int]:
+    async def _default_queue_count(self, name: str) -> int:
+        """Return the queue count for a call that names none; 0 stands for the built-in default."""
+        if not self._default_queues:
+            return 0
+        # A program may create its topic at every start, and the topic may be older than the setting's value.
+        await self._cluster.catch_up(self._cluster.metadata)
+        existing = self._topic(name)
+        return len(existing.queue_shards) if existing else self._default_queues
+
+    async def _shards_for(self, name: str, spread: bool) -> list[int]:
         """Return the shards for a new topic: all usable ones from the least loaded on, or only that one.
 
         Where every node holds every shard, spreading moves little work off any node, but cuts each batch into an entry
         per shard.
         """
-        shards = await self._loads.least_loaded()
+        just_led = await self._loads.wait_for_elections() if spread and self._topic(name) is None else ()
+        shards = await self._loads.least_loaded(just_led)
         return shards if spread or self._spread_queues or not self._cluster.is_fully_replicated else shards[:1]
 
     async def _create(self, command: CreateTopic) -> Result:

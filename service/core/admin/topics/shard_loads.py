@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES
 from tallymq.service.core import leaderless
@@ -27,10 +27,11 @@ class ShardLoads:
         self._counted_term: int | None = None
         self._counting = asyncio.Lock()
 
-    async def least_loaded(self) -> list[int]:
+    async def least_loaded(self, just_led: Collection[int] = ()) -> list[int]:
         """Return the shards for new queues, emptiest first.
 
         Shards without a leader are skipped unless no shard has one, because their queues could not accept messages.
+        Those that were `just_led` are taken to be in a leadership transfer, and are not skipped.
         """
         metadata = self._cluster.metadata
         async with self._counting:
@@ -41,7 +42,8 @@ class ShardLoads:
                     await asyncio.sleep(0)
                 self._counted_term, self._queues = term, queues
         candidates = self._cluster.data_shards()
-        numbers = [shard.number for shard in [shard for shard in candidates if shard.leader] or candidates]
+        usable = [shard for shard in candidates if shard.leader or shard.number in just_led]
+        numbers = [shard.number for shard in usable or candidates]
         # Among equals the metadata shard comes last, because it has other work.
         numbers.sort(key=lambda number: (self._queues[number], number == metadata.number, number))
         return self._leaders_in_turn(numbers) if len(self._cluster.nodes) > FAVOUR_ABOVE_NODES else numbers
@@ -59,13 +61,22 @@ class ShardLoads:
             taken[leader] += 1
         return sorted(rounds, key=rounds.__getitem__)
 
-    async def wait_for_elections(self) -> None:
-        """Wait briefly for shards that are changing leaders. Queues never move, so one that is skipped gets none."""
-        await poll_until(lambda: not (self._cluster.metadata.is_leader and self._is_electing()), ELECTION_S_MAX)
+    async def wait_for_elections(self) -> set[int]:
+        """Wait briefly for shards that are changing leaders, and return all that had a leader meanwhile.
 
-    def _is_electing(self) -> bool:
-        down = self._cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS)
-        return any(not shard.leader and shard.number not in down for shard in self._cluster.data_shards())
+        Queues never move, so a shard that is skipped gets none. After growth the balancer transfers one shard after
+        another, so there may be no moment at which all have a leader.
+        """
+        cluster = self._cluster
+        led = set[int]()
+
+        def has_seen_all() -> bool:
+            led.update(shard.number for shard in cluster.data_shards() if shard.leader)
+            seen = led | cluster.leaderless.for_ms(leaderless.ELECTION_WAIT_MS)
+            return not cluster.metadata.is_leader or all(shard.number in seen for shard in cluster.data_shards())
+
+        await poll_until(has_seen_all, ELECTION_S_MAX)
+        return led
 
     def add(self, queue_shards: Iterable[int]) -> None:
         """Count queues that are being created."""
