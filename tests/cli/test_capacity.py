@@ -298,3 +298,11 @@ def test_the_guide_shows_what_the_command_prints(bare_cli):
     assert len(examples) == 2
     for words, printed in examples:
         assert bare_cli(*words.split()).out.startswith(printed)
+
+
+@pytest.mark.parametrize(("replicas", "is_advised"), [("3", False), ("5", True)])
+def test_spreading_is_advised_only_where_the_cluster_does_not_always_spread(bare_cli, replicas, is_advised):
+    workload = ("--rate", "20000", "--size", "1KiB", "--retention", "1d")
+    planned = bare_cli("plan", "--reference", *workload, "--replicas", replicas)
+    assert "Busy topics" in planned.out
+    assert ("--spread" in planned.out) == is_advised

@@ -12,6 +12,7 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.formats import duration_text, size_text
+from tallymq._cluster.progress import VOTERS_MAX
 from tallymq.cli.capacity import model, sources
 from tallymq.cli.capacity.trend import TREND_MS_MIN, node_trend
 from tallymq.cli.command import Command, Run, pass_run
@@ -168,7 +169,7 @@ def _assumptions(workload: model.Workload, found: model.Plan) -> list[str]:
         f"With one node lost, at most {headroom} are used.",
         "Consumers keep up: a message that a group has not finished outlasts its retention.",
         "The network figures leave out rebuilding a replica, which adds up to 64 MiB/s.",
-        "Topics, or the queues of a busy one (`topic create --spread`), are spread evenly over the shards.",
+        "Topics, or the queues of a busy one, are spread evenly over the shards.",
     ]
     if found.nodes > workload.replicas:
         assumptions += _scaling_assumptions(workload, found)
@@ -223,7 +224,9 @@ def _print_plan(
         "With one node lost": f"{found.sustainable_rate_one_lost:,}/s, of which the workload is {used:.0%}",
     }
     if workload.rate > found.shard_rate:
-        lines["Busy topics"] = f"spread a topic over the shards above {found.shard_rate:,}/s (`topic create --spread`)"
+        # With a lower replication factor, the cluster spreads every topic's queues by itself.
+        option = "--spread" if workload.replicas == VOTERS_MAX else "--queues"
+        lines["Busy topics"] = f"spread a topic over the shards above {found.shard_rate:,}/s (`topic create {option}`)"
     run.printer.lines(lines, [Column(title, title) for title in lines])
     run.printer.heading("\nAssumptions:")
     for assumption in assumptions:
