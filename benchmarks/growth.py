@@ -12,8 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from benchmarks.compiled import BUILD, build_go
-from benchmarks.scale_out import add_shards, create_topic
-from tallymq._cluster.shard_advice import shards_for
+from benchmarks.scale_out import create_topic
 from tests.support.nodes import Cluster
 from tests.support.operating import Operated, operating
 
@@ -68,10 +67,9 @@ def grow(operator: Operated) -> None:
             report("three nodes", cluster)
             operator.ask("shard", "set-replication-factor", "3", "--yes")
             add_nodes(operator, [f"node-{number}" for number in range(4, NODES + 1)])
-            add_shards(cluster, shards_for(NODES))
-            report("nine nodes and their shards", cluster)
-            operator.ask("topic", "update", "clicks", "--queues", str(shards_for(NODES) - 1), "--yes")
-            report("more queues for the unordered topic", cluster)
+            report("nine nodes", cluster)
+            operator.ask("cluster", "rebalance", "--yes")
+            report("`tallymq cluster rebalance`", cluster)
         create_topic(cluster, "orders-2", is_keyed=True)
         with load(first_addresses, "orders-2", "-keyed"):
             report("a new key-ordered topic", cluster)

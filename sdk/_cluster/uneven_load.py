@@ -1,20 +1,31 @@
-"""Notices about a node that is saturated while others idle, with the step that would share its load."""
+"""Notices about nodes that are saturated or idle, with the step that would share the load."""
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 
 from tallymq._cluster.setup import Notice
-from tallymq._cluster.shard_advice import shards_for
 from tallymq._cluster.survey import Answer, Survey
 from tallymq.proto import admin_pb2 as admin
 
 IDLE_PERCENT_MAX = 35
 """Half the load at which a node counts as saturated, so an idle node has the time for half of that node's work."""
+REBALANCE = "Run `tallymq cluster rebalance`"
 
 
 def uneven_load_notices(cluster_view: Survey) -> Iterator[Notice]:
+    """Yield the notices about too few shards and about saturated nodes."""
+    nodes = len(cluster_view.answers)
+    # Unless every node holds every shard, shard 0 gets no new queues.
+    shards = cluster_view.shard_count - 1
+    is_complete = len(cluster_view.responding) == nodes
+    if is_complete and 3 <= cluster_view.replicas_per_shard < nodes and shards < nodes:
+        message = f"At most {shards} of the {nodes} nodes can lead a shard that gets new queues."
+        yield "load", cluster_view.cluster, message, f"{REBALANCE} after the last node has joined."
+    yield from _saturation_notices(cluster_view)
+
+
+def _saturation_notices(cluster_view: Survey) -> Iterator[Notice]:
     """Yield a notice for each saturated node. Only such a node reports its busy topics."""
     percents = {
         answer.node: answer.report.load.busy_percent
@@ -30,11 +41,7 @@ def uneven_load_notices(cluster_view: Survey) -> Iterator[Notice]:
                 f"{answer.node} is saturated: it has used {answer.report.load.busy_percent}% of its core for a minute, "
                 f"while {idle[0]} has used {percents[idle[0]]}%. Its busiest topic is {topics[0].topic}."
             )
-            action = (
-                _transfer(answer, idle, cluster_view)
-                or _skew(answer, idle, cluster_view)
-                or _spread(topics[0], cluster_view)
-            )
+            action = _transfer(answer, idle) or _skew(answer, idle, cluster_view) or _spread(topics[0], cluster_view)
             yield "load", answer.node, message, action
 
 
@@ -52,23 +59,13 @@ def _queues_led(answer: Answer, topic: admin.BusyTopic) -> int:
     return sum(shard in led for shard in topic.queue_shards)
 
 
-def _transfer(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
+def _transfer(saturated: Answer, idle: list[str]) -> str:
     """Return how to give one of the node's busy shards to an idle node; "" if that would only move the problem."""
     used = {shard for topic in saturated.report.load.busy_topics for shard in topic.queue_shards}
     busy = [each for each in _led(saturated) if each.status.shard in used]
-    moves = [(each.status.shard, node) for node in idle for each in busy if node in each.voters]
-    if len(busy) < 2 or not moves:
+    if len(busy) < 2 or not any(node in each.voters for node in idle for each in busy):
         return ""
-    # The balancer counts leaderships, whatever their traffic. So it leaves an exchange alone, but may undo a transfer.
-    for shard, node in moves:
-        for back in _led(cluster_view.node(node)):
-            if saturated.node in back.voters and back.status.shard not in {0, *used}:
-                return (
-                    f"Exchange a busy shard for an idle one: `tallymq shard transfer {shard} {node}`, "
-                    f"then `tallymq shard transfer {back.status.shard} {saturated.node}`."
-                )
-    shard, node = moves[0]
-    return f"Run `tallymq shard transfer {shard} {node}`. Balancing may undo that, unless `balance_interval_ms` is 0."
+    return f"{REBALANCE}, which places leaders by their traffic."
 
 
 def _skew(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
@@ -81,17 +78,11 @@ def _skew(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
 
 def _spread(topic: admin.BusyTopic, cluster_view: Survey) -> str:
     """Return how to bring a topic to the shards of other nodes."""
-    nodes, queues = len(cluster_view.answers), Counter(topic.queue_shards)
-    if cluster_view.shard_count < nodes:
-        return f"Add shards: `tallymq shard add --total {shards_for(nodes)}`. Then check the health again."
-    # Unless every node holds every shard, shard 0 gets no new queues.
-    shards = range(int(cluster_view.replicas_per_shard < nodes), cluster_view.shard_count)
-    even = len(topic.queue_shards) + sum(max(queues.values()) - queues[shard] for shard in shards)
-    wanted = min(even, topic.queue_count_max)
-    if not topic.ordered_by_key and wanted > len(topic.queue_shards):
-        return f"Give it queues on the other shards: `tallymq topic update {topic.topic} --queues {wanted}`."
+    if not topic.ordered_by_key and len(topic.queue_shards) < topic.queue_count_max:
+        return f"{REBALANCE}, which gives it queues on other nodes, or says why it cannot."
     order = " --order key" if topic.ordered_by_key else ""
     return (
-        f"Only a new topic can use more nodes. Run `tallymq topic create NAME{order} --spread --queues {nodes}`, "
+        f"Only a new topic can use more nodes. {REBALANCE}, and then "
+        f"`tallymq topic create NAME{order} --spread --queues {len(cluster_view.answers)}`, "
         "with the other options of this one."
     )

@@ -1,4 +1,4 @@
-"""`tallymq cluster`: status, health, erase."""
+"""`tallymq cluster`: status, health, rebalance, erase."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from tallymq.cli.context import update_command
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import after_change
 from tallymq.cli.printer import Column, Item, item_of, renamed
+from tallymq.cli.rebalance.command import rebalance
 from tallymq.cli.values import show_duration
 
 
@@ -51,6 +52,7 @@ SHARD_COLUMNS = (
 )
 
 cluster = Group("cluster", help="The cluster: its nodes and shards.")
+cluster.add_command(rebalance)
 
 
 @cluster.command(examples=("tallymq cluster status", "tallymq --server b:7070 cluster status -o json"))

@@ -36,15 +36,12 @@ def findings(cluster_view):
 @pytest.mark.parametrize(
     ("cluster_view", "advice"),
     [
-        (survey([1] * 4), "`tallymq topic update orders --queues 48`"),
-        (survey([0, 0, 2, 3]), "`tallymq topic update orders --queues 26`"),
-        (survey([1] * 4 + [2, 3, 4, 5, 6]), "`tallymq topic update orders --queues 48`"),
-        (survey([1] * 20, queue_count_max=102), "--queues 102`"),
-        (survey([1] * 4, shard_count=4), "`tallymq shard add --total 19`"),
+        (survey([1] * 4), "`tallymq cluster rebalance`, which gives it queues"),
+        (survey([1] * 4 + [2, 3, 4, 5, 6]), "`tallymq cluster rebalance`, which gives it queues"),
+        (survey([1] * 102, queue_count_max=102), "`tallymq topic create NAME --spread --queues 6`"),
         (survey([1] * 4, ordered=True), "Only a new topic can"),
         (survey([1] * 4, ordered=True), "`tallymq topic create NAME --order key --spread --queues 6`"),
-        (survey([1, 7], ordered=True), "`tallymq shard transfer 1 n2`, then `tallymq shard transfer 2 n1`"),
-        (survey([1, 7, 2, 8, 3, 9]), "`tallymq shard transfer 1 n2`. Balancing may undo"),
+        (survey([1, 7], ordered=True), "`tallymq cluster rebalance`, which places leaders"),
         (survey(range(1, 7), ordered=True), "a few keys carry its load"),
     ],
 )
@@ -66,3 +63,10 @@ def test_there_is_no_notice_unless_a_node_that_may_lead_is_known_to_idle():
 
 def test_there_is_no_notice_once_the_node_has_given_the_topic_away():
     assert findings(survey([2, 3], ordered=True)) == []
+
+
+def test_too_few_shards_for_the_nodes_are_noticed_before_a_node_is_saturated():
+    (notice,) = findings(survey([1], shard_count=4, others_percent=50))
+    assert notice.severity == "notice"
+    assert "At most 3 of the 6 nodes" in notice.message
+    assert "`tallymq cluster rebalance`" in notice.action

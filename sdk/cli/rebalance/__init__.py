@@ -1,0 +1,1 @@
+"""`tallymq cluster rebalance`. `model`, `leaders` and `planner` are pure; `reading` and `command` call the cluster."""

@@ -1,0 +1,145 @@
+"""Plans the shards, queues and leaders that share a cluster's work evenly, and names what stands in the way."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+from tallymq._base.topics import QUEUES_MAX
+from tallymq._cluster.shard_advice import shards_for
+from tallymq.cli.rebalance.leaders import Transfers, place_leaders
+from tallymq.cli.rebalance.model import ClusterLoad, Shard, TopicLoad
+
+TOLERANCE = 0.2
+"""A node may do this much more than an even share before anything is changed."""
+GOAL = 0.1
+"""Once something is changed, the plan aims at this tolerance. The gap keeps a second run from acting on noise."""
+REPLICATION_FACTOR_MIN = 3
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A cluster as it is, and as it is expected to be."""
+
+    before: ClusterLoad
+    after: ClusterLoad
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to do."""
+        return self.before == self.after
+
+    @property
+    def grown_topics(self) -> list[tuple[TopicLoad, TopicLoad]]:
+        """Each topic that gets queues, before and after."""
+        return [(old, new) for old, new in zip(self.before.topics, self.after.topics, strict=True) if old != new]
+
+    @property
+    def transfers(self) -> Transfers:
+        """The new leaders of existing shards."""
+        pairs = enumerate(zip(self.before.shards, self.after.shards, strict=False))
+        return {number: new.leader for number, (old, new) in pairs if old.leader != new.leader}
+
+
+def make_plan(cluster: ClusterLoad) -> Plan:
+    """Return the plan for a cluster. The plan for its result is empty."""
+    after = cluster
+    while _improved(after, TOLERANCE) != after:
+        after = _improved(after, GOAL)
+    return Plan(cluster, after)
+
+
+def _improved(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
+    cluster = _with_enough_shards(cluster)
+    while True:
+        # Leaders come first, because queues cannot be removed again.
+        cluster = cluster.with_leaders(place_leaders(cluster, tolerance))
+        grown = _with_more_queues(cluster, tolerance)
+        if grown == cluster:
+            return cluster
+        cluster = grown
+
+
+def _with_enough_shards(cluster: ClusterLoad) -> ClusterLoad:
+    """Add shards on the nodes with the fewest replicas. This is an estimate, since the cluster places them itself."""
+    shards = list(cluster.shards)
+    while len(cluster.nodes) > 1 and len(shards) < shards_for(len(cluster.nodes)):
+        held = Counter(voter for shard in shards[1:] for voter in shard.voters)
+        led = Counter(shard.leader for shard in shards[1:])
+        voters = sorted(cluster.nodes, key=held.__getitem__)[: cluster.replication_factor]
+        leader = min([node for node in voters if node not in cluster.drained] or voters, key=led.__getitem__)
+        shards.append(Shard(leader, tuple(voters)))
+    return replace(cluster, shards=tuple(shards))
+
+
+def _with_more_queues(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
+    """Spread topics, the busiest first, for as long as a node is overloaded."""
+    for topic in sorted(cluster.topics, key=lambda each: -each.rate):
+        if topic.is_busy and not topic.obstacle and cluster.overloaded(tolerance):
+            grown = cluster.with_queues(topic.name, _spread_queues(topic, cluster))
+            # About the gain of taking the topic from a node that is `tolerance` above the others.
+            gain_min = tolerance * cluster.even_share * topic.rate / cluster.rate / 2
+            if cluster.imbalance - grown.imbalance > gain_min:
+                cluster = grown
+    return cluster
+
+
+def _spread_queues(topic: TopicLoad, cluster: ClusterLoad) -> tuple[int, ...]:
+    """Return the shard of each queue once a topic has enough of them to load the nodes evenly.
+
+    The cluster puts a new queue on the shard that the topic uses least, so the shards fill level by level. One queue
+    for each shard is often too few, because the existing queues share a few shards and stay there.
+    """
+    shards = range(0 if cluster.metadata_takes_queues else 1, len(cluster.shards))
+    counts = Counter(topic.queue_shards)
+    fullest = max(counts.values())
+    queues = topic.queue_shards
+    for level in range(1, fullest + 1):
+        added = tuple(shard for shard in shards if counts[shard] < level)
+        if len(queues) + len(added) > QUEUES_MAX:
+            break
+        queues += added
+        if (fullest - level) / len(queues) <= TOLERANCE * cluster.even_share:
+            break
+    return queues
+
+
+def limitations(cluster: ClusterLoad) -> Iterator[str]:
+    """Yield what keeps a rebalanced cluster from sharing its work evenly, and what the operator can do."""
+    if REPLICATION_FACTOR_MIN < len(cluster.nodes) <= cluster.replication_factor:
+        yield (
+            "Every node holds every shard, so added nodes add little capacity. "
+            "`tallymq shard set-replication-factor 3` changes that; a shard then tolerates the loss of one node."
+        )
+    for node in sorted(cluster.drained):
+        yield f"{node} is drained, so it leads nothing. `tallymq node undrain {node}` changes that."
+    if not cluster.topics:
+        yield "There is too little traffic to tell which topics need queues. Run this again under the usual load."
+    overloaded = cluster.overloaded(TOLERANCE)
+    explained = set[str]()
+    for topic in cluster.topics:
+        # The nodes on which this topic weighs more than an evenly spread one would.
+        nodes = set(overloaded).intersection(replace(cluster, topics=(topic,)).overloaded(TOLERANCE))
+        if topic.obstacle and nodes:
+            explained |= nodes
+            yield f"Topic {topic.name} gets no queues, because {topic.obstacle}. {_remedy(topic, cluster)}".rstrip()
+    if unexplained := [node for node in overloaded if node not in explained]:
+        yield (
+            f"The share of {', '.join(unexplained)} stays high. "
+            "Existing queues never move, and more queues for any one topic would gain too little."
+        )
+
+
+def _remedy(topic: TopicLoad, cluster: ClusterLoad) -> str:
+    nodes = len(cluster.nodes)
+    if topic.queue_weights:
+        return "A few of its queues carry most of its messages."
+    if topic.ordered_by_key:
+        return (
+            f"Only a new topic can use more nodes: `tallymq topic create NAME --order key --spread --queues {nodes}`."
+        )
+    queues = len(_spread_queues(topic, cluster))
+    if queues > len(topic.queue_shards) and not topic.has_priorities:
+        return f"If that does no harm, run `tallymq topic update {topic.name} --queues {queues}`."
+    return ""
