@@ -8,19 +8,21 @@ from pathlib import Path
 
 from tests.conformance.database import DIALECTS
 from tests.conformance.program import ProgramError
-from tests.conformance.runner import SCENARIOS, run
+from tests.conformance.runner import LEVELS, run
 from tests.support.needs import missing
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.conformance", description=__doc__)
     parser.add_argument("--database", choices=DIALECTS, default="postgresql")
+    parser.add_argument("--level", choices=LEVELS, default="core")
     parser.add_argument("--only", action="append", metavar="TEXT", help="run the scenarios with this in their names")
     parser.add_argument("command", nargs="+", help="the program and its arguments, after --")
     options = parser.parse_args()
-    scenarios = [each for each in SCENARIOS if any(text in each.name for text in options.only or [""])]
+    level = LEVELS[options.level]
+    scenarios = [each for each in level if any(text in each.name for text in options.only or [""])]
     if not scenarios:
-        parser.error("--only matches none of these:\n" + "\n".join(each.name for each in SCENARIOS))
+        parser.error("--only matches none of these:\n" + "\n".join(each.name for each in level))
     if not shutil.which(options.command[0]):
         parser.error(f"{options.command[0]} is not an executable program")
     if reason := missing(DIALECTS[options.database].mark):

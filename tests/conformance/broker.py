@@ -53,13 +53,13 @@ def label_of(message: broker_pb2.ReceivedMessage) -> str:
 class Broker:
     """A scenario's group and its two topics. The client consumes `incoming`, and publishes to `outgoing`."""
 
-    def __init__(self, node: ProxiedNode, group: str) -> None:
+    def __init__(self, tally: Tally, stub: broker_pb2_grpc.BrokerStub, group: str, incoming: str = "") -> None:
         self.group = group
-        self.incoming = f"{group}-in"
+        self.incoming = incoming or f"{group}-in"
         self.outgoing = f"{group}-out"
-        self.tally = node.tally
-        self.admin = node.tally.admin
-        self.stub = node.stub
+        self.tally = tally
+        self.admin = tally.admin
+        self.stub = stub
         for topic in (self.incoming, self.outgoing):
             self.admin.create_topic(topic, queues=QUEUES, order="key")
         self.admin.create_group(group, topic=self.incoming)
@@ -68,16 +68,16 @@ class Broker:
     def allow_attempts(self, count: int) -> None:
         self.admin.update_group(self.group, topic=self.incoming, retry=Retry(count, "50ms..100ms"))
 
-    def send(self, *labels: str, key: str = "") -> None:
+    def send(self, *labels: str, key: str = "", topic: str = "") -> None:
         for label in labels:
-            self.tally.publish(self.incoming, {"label": label}, key=key or label)
+            self.tally.publish(topic or self.incoming, {"label": label}, key=key or label)
 
     def stored(self, topic: str) -> list[broker_pb2.ReceivedMessage]:
         """Return the visible messages of a topic."""
         request = broker_pb2.BroadcastRequest(topic=topic, start_at_earliest=True, max_messages=1_000, decompress=True)
         messages = []
         while True:
-            reply = self.stub.Read(request, timeout=DEADLINE_S)
+            reply = self.stub.Read(request, timeout=DEADLINE_S, wait_for_ready=True)
             messages += reply.messages
             if not reply.more:
                 return messages
@@ -91,6 +91,9 @@ class Broker:
         """Return whether each message of the topic is acknowledged or a dead letter."""
         queues = [queue for queue in self.admin.describe_group(self.group).queues if queue.topic == topic]
         return len(queues) == QUEUES and all(queue.ack_offset == queue.end_offset for queue in queues)
+
+    def leased(self, topic: str) -> int:
+        return sum(queue.leased for queue in self.admin.describe_group(self.group).queues if queue.topic == topic)
 
     def dead_letters(self) -> dict[str, str]:
         """Return the reason of each dead letter, by label."""

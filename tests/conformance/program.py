@@ -68,7 +68,14 @@ class Program:
 
     def peek(self, **fields: object) -> Event | None:
         """Return the oldest event that has these fields and has not been taken."""
-        return next((event for event in self._events if fields.items() <= event.items()), None)
+        return next(iter(self.peek_all(**fields)), None)
+
+    def peek_all(self, **fields: object) -> list[Event]:
+        return [event for event in self._events if fields.items() <= event.items()]
+
+    def forget(self, **fields: object) -> None:
+        for event in self.peek_all(**fields):
+            self._events.remove(event)
 
     def take(self, **fields: object) -> Event | None:
         if event := self.peek(**fields):
@@ -90,16 +97,26 @@ class Program:
 
         return wait_for(what, look_while_alive, DEADLINE_S, pause_s)
 
-    def begin(self, label: str) -> "Transaction":
+    def begin(self, label: str, **fields: object) -> "Transaction":
         """Open a sender's transaction."""
         transaction = Transaction(self, f"t{next(self._numbers)}", label)
-        transaction.run("begin")
+        transaction.run("begin", **fields)
         return transaction
+
+    def call(self, command: str, **fields: object) -> "Transaction":
+        """Start a `send` or a `read`, which has no steps and only an outcome."""
+        call = Transaction(self, f"c{next(self._numbers)}", command)
+        call.send(command, **fields)
+        return call
+
+    def health(self) -> Event:
+        self.send("health")
+        return self.expect(event="health")
 
     def take_handler(self, **fields: object) -> "Transaction | None":
         """Return the transaction of a handler that waits for its first command."""
         event = self.take(event="handling", **fields)
-        return event and Transaction(self, event["id"], event["label"], event["attempt"])
+        return event and Transaction(self, event["id"], event["label"], event)
 
     def handler(self, **fields: object) -> "Transaction":
         return self.wait_for(f"a call of the handler {fields or ''}", lambda: self.take_handler(**fields))
@@ -125,9 +142,10 @@ class Program:
 class Transaction:
     """A sender's or a handler's transaction. Its row and its messages carry its label. A sender's attempt is 0."""
 
-    def __init__(self, program: Program, identifier: str, label: str, attempt: int = 0) -> None:
+    def __init__(self, program: Program, identifier: str, label: str, event: Event | None = None) -> None:
         self.label = label
-        self.attempt = attempt
+        self.event = event or {}
+        self.attempt = self.event.get("attempt", 0)
         self._program = program
         self._id = identifier
 

@@ -23,7 +23,7 @@ class Rig:
     database_link: Link
     is_serving: bool = False
 
-    def start(self, database: Database | None = None, **settings: object) -> None:
+    def start(self, database: Database | None = None, *, has_database: bool = True, **settings: object) -> None:
         """Start the service. By default no check comes and no lease ends, so neither can cover for the client."""
         database = database or self.database
         defaults = {
@@ -43,7 +43,10 @@ class Rig:
             "check_after_ms": NEVER_MS,
             "heartbeat_ms": 10_000,
         }
+        if not has_database:
+            defaults["database"] = None
         self.program.launch()
+        self.program.forget(event="log")
         self.program.send("start", **defaults | settings)
         self.program.expect(event="started")
         self.is_serving = True
@@ -159,7 +162,7 @@ def expect(what: str, found: object, wanted: object) -> None:
 
 @dataclass(frozen=True)
 class Scenario:
-    """`rule` is an anchor in docs/client-rules.md, and `feature` an optional feature that the scenario needs."""
+    """`rule` is an anchor in the page of its level, and `feature` an optional feature that the scenario needs."""
 
     play: Callable[[Rig], None]
     rule: str

@@ -8,18 +8,28 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import ModuleType
 from typing import Literal
 
 from tests.conformance import receiving, sending
 from tests.conformance.broker import Broker, ProxiedNode, proxied_node
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
+from tests.conformance.production import credentials, handlers, outages, payloads, traces
 from tests.conformance.program import Program, ProgramError
 from tests.conformance.rig import Rig, Scenario
 from tests.support.tcp_proxy import TcpProxy
 
+
+def _scenarios_in(*modules: ModuleType) -> list[Scenario]:
+    return [each for module in modules for each in vars(module).values() if isinstance(each, Scenario)]
+
+
 RULES = "docs/client-rules.md"
-SCENARIOS = [each for module in (sending, receiving) for each in vars(module).values() if isinstance(each, Scenario)]
+PRODUCTION_RULES = "docs/libraries.md"
+SCENARIOS = _scenarios_in(sending, receiving)
+PRODUCTION_SCENARIOS = _scenarios_in(outages, credentials, handlers, traces, payloads)
+LEVELS = {"core": SCENARIOS, "production": PRODUCTION_SCENARIOS}
 SNAPSHOT_SCENARIOS = [each for each in SCENARIOS if each.rule in {"snapshots", "stale-deliveries"}]
 """Those for which a client needs other steps on MySQL."""
 LANES = 3
@@ -36,7 +46,8 @@ class Verdict:
     def __str__(self) -> str:
         lines = [f"{self.result:7} {self.scenario.name}", self.reason]
         if self.result == "FAILED":
-            lines += [f"rule: {RULES}#{self.scenario.rule}", f"log: {self.log}"]
+            page = PRODUCTION_RULES if self.scenario in PRODUCTION_SCENARIOS else RULES
+            lines += [f"rule: {page}#{self.scenario.rule}", f"log: {self.log}"]
         return "\n        ".join(filter(None, lines))
 
 
@@ -88,7 +99,7 @@ def _taken_from(waiting: deque[tuple[int, Scenario]]) -> Iterator[tuple[int, Sce
 @contextmanager
 def _rig(program: Program, node: ProxiedNode, database: Database) -> Iterator[Rig]:
     with TcpProxy(f"127.0.0.1:{database.server.port}") as proxy:
-        rig = Rig(program, Broker(node, database.name), database, Link(node.proxy), Link(proxy))
+        rig = Rig(program, Broker(node.tally, node.stub, database.name), database, Link(node.proxy), Link(proxy))
         try:
             yield rig
         finally:

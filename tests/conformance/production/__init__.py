@@ -1,0 +1,1 @@
+"""The scenarios of the production level, which docs/libraries.md describes."""

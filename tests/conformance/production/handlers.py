@@ -1,0 +1,116 @@
+"""The scenarios for handlers that hang, are slow, change their schema, or have no database."""
+
+from tests.conformance.database import POSTGRESQL
+from tests.conformance.production.steps import expect_committed, wait_ready
+from tests.conformance.program import Transaction
+from tests.conformance.rig import Rig, expect, scenario
+
+TIME_LIMIT_MS = 3_000
+BACKLOG = 40
+OVERTAKING_MAX = 10
+"""How many handlers of a slow topic may end before another topic's turn. A single queue needs three times as many."""
+
+
+@scenario("time-limits")
+def a_hung_handler_fails_its_attempt_and_cannot_commit(rig: Rig) -> None:
+    """Every worker hangs with its locks, and wakes only after the next attempt has committed."""
+    rig.start(workers=2, handler_timeout_ms=TIME_LIMIT_MS)
+    hung = []
+    for label in ("first", "second"):
+        handler = rig.deliver(label)
+        handler.write()
+        handler.publish(rig.broker.outgoing)
+        hung.append(handler)
+    rig.broker.send("later")
+
+    def forward(handler: Transaction) -> None:
+        assert handler.label == "later" or handler.attempt > 1, "the time limit has used no attempt"
+        rig.forward(handler)
+
+    rig.drain(forward)
+    for handler in hung:
+        handler.send("sql", sql="INSERT INTO effect (label) VALUES ('too late')")
+        handler.send("publish", topic=rig.broker.outgoing, key="too late", label="too late")
+        handler.send("return")
+    rig.broker.send("last")
+    rig.drain(rig.forward)
+    wait_ready(rig)
+    rig.expect_agreement()
+    rig.stop()
+    rig.expect_handled("first", "second", "later", "last")
+
+
+@scenario("slow-topics")
+def a_stuck_topic_leaves_the_workers_of_another_free(rig: Rig) -> None:
+    rig.start(workers=2, other_topic=rig.broker.outgoing)
+    rig.broker.send(*(f"mail-{number}" for number in range(6)))
+    stuck = [rig.program.handler() for _ in range(2)]
+    rig.broker.send("payment", topic=rig.broker.outgoing)
+    rig.program.handler(label="payment").apply()
+    rig.wait_for("the payment", lambda: rig.database.effects() == ["payment"])
+    expect("the warnings of a pool that is large enough", warnings_of_the_pool(rig), [])
+    for handler in stuck:
+        handler.apply()
+    rig.drain()
+
+
+@scenario("slow-topics")
+def topics_take_turns_at_a_small_pool(rig: Rig) -> None:
+    broker = rig.broker
+    mails = [f"mail-{number}" for number in range(BACKLOG)]
+    broker.send(*mails)
+    rig.start(workers=32, pool_size=4, other_topic=broker.outgoing)
+    rig.wait_for("a warning that the pool is too small", lambda: warnings_of_the_pool(rig))
+    rig.wait_for("the first mail", lambda: rig.program.peek(event="handling"))
+    broker.send("payment", topic=broker.outgoing)
+    rig.wait_for("the payment's lease", lambda: broker.leased(broker.outgoing))
+
+    rig.drain()
+    rig.drain(topic=broker.outgoing)
+    rig.expect_handled("payment", *mails)
+    overtaking = rig.database.effects().index("payment")
+    assert overtaking <= OVERTAKING_MAX, f"the payment has waited for {overtaking} mails"
+
+
+def warnings_of_the_pool(rig: Rig) -> list[str]:
+    return [line["text"] for line in rig.program.peek_all(event="log", level="warning") if "pool" in line["text"]]
+
+
+@scenario("other-schemas")
+def a_handler_switches_to_a_schema_without_the_clients_tables(rig: Rig) -> None:
+    database = rig.database
+    tenant = f"{database.name}_tenant"
+    database.run(f"CREATE SCHEMA {tenant}")
+    database.run(f"CREATE TABLE {tenant}.effect (label VARCHAR(100))")
+    rig.start()
+
+    def apply_as_tenant(handler: Transaction) -> None:
+        expect("the attempt", handler.attempt, 1)
+        switch = f"SET LOCAL search_path = {tenant}" if database.dialect is POSTGRESQL else f"USE {tenant}"
+        expect("the error of the switch", handler.sql(switch), None)
+        handler.apply()
+
+    # Only one message: to reset the connection afterwards is the job of the application or its pool.
+    rig.broker.send("credit")
+    rig.drain(apply_as_tenant)
+    rig.expect_handled()
+    expect("the tenant's rows", database.run(f"SELECT label FROM {tenant}.effect"), ["credit"])
+
+
+@scenario("without-a-database")
+def a_service_without_a_database_sends_and_receives_at_least_once(rig: Rig) -> None:
+    rig.start(has_database=False, lease_ms=5_000)
+    wait_ready(rig)
+    expect_committed(rig.program.call("send", topic=rig.broker.outgoing, key="sent", label="sent"))
+    expect("the messages", rig.published(), ["sent"])
+
+    rig.broker.send("first", "second", "third", key="customer")
+    rig.program.handler(label="first")
+    rig.program.kill()
+    rig.start(has_database=False)
+    for label, ending in (("first", "throw"), ("first", "return"), ("second", "reject"), ("third", "return")):
+        handler = rig.program.handler()
+        expect("the key's next message", handler.label, label)
+        handler.send(ending)
+    rig.wait_for("the acknowledgements", lambda: rig.broker.is_drained(rig.broker.incoming))
+    rig.expect_handled(dead=("second",))

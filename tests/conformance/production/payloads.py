@@ -1,0 +1,68 @@
+"""The scenarios for payloads that cross languages."""
+
+import json
+from datetime import datetime
+from decimal import Decimal
+
+from tests.conformance.production.steps import expect_committed
+from tests.conformance.rig import Rig, expect, scenario
+
+TEXTS = ('paid: 李雷 "🙂"\n', "42", '"quoted"')
+"""The last two are also JSON, and must stay text."""
+VALUES = {
+    "name": "李雷",
+    "id": "9007199254740993123",
+    "amount": "12345678901234567.89",
+    "time": "2030-01-02T03:04:05.678Z",
+}
+ENCODINGS = {
+    "as-python": '{"name":"李雷","id":9007199254740993123,"amount":"12345678901234567.89",'
+    '"time":"2030-01-02T03:04:05.678000+00:00"}',
+    "as-java": '{"name":"李雷","id":9007199254740993123,"amount":12345678901234567.89,'
+    '"time":"2030-01-02T03:04:05.678Z"}',
+    "with-an-offset": '{"name": "\\u674e\\u96f7", "id": 9007199254740993123, "amount": 12345678901234567.89,'
+    ' "time": "2030-01-02T11:04:05.678+08:00"}',
+}
+
+
+def meaning_of(values: dict) -> dict[str, object]:
+    return {
+        "name": values["name"],
+        "id": int(values["id"]),
+        "amount": Decimal(values["amount"]),
+        "time": datetime.fromisoformat(values["time"]),
+    }
+
+
+def sent_body(rig: Rig, **payload: object) -> bytes:
+    expect_committed(rig.program.call("send", topic=rig.broker.outgoing, key="sent", **payload))
+    return rig.broker.stored(rig.broker.outgoing)[-1].body
+
+
+def received(rig: Rig, label: str, body: str | bytes, **options: object) -> dict:
+    """Return the event of the handler that gets this body."""
+    rig.broker.tally.publish(rig.broker.incoming, body, key=label, **options)
+    handler = rig.program.handler(label=label)
+    handler.send("return")
+    return handler.event
+
+
+@scenario("payloads")
+def text_stays_text(rig: Rig) -> None:
+    rig.start(payload="text")
+    for text in TEXTS:
+        expect("the body", sent_body(rig, text=text), text.encode())
+        expect("the text with a content type", received(rig, "typed", text)["text"], text)
+        expect("the text without a content type", received(rig, "untyped", text.encode())["text"], text)
+
+
+@scenario("payloads")
+def ids_decimals_and_times_stay_exact(rig: Rig) -> None:
+    rig.start(payload="values")
+    sent = json.loads(sent_body(rig, values=VALUES), parse_float=Decimal)
+    expect("the values that were sent", meaning_of(sent), meaning_of(VALUES))
+    expect("the JSON type of the id", type(sent["id"]), int)
+    for label, body in ENCODINGS.items():
+        for headers in ({}, {"content-type": "application/json"}):
+            values = received(rig, label, body.encode(), headers=headers)["values"]
+            expect(f"the values, encoded {label}", meaning_of(values), meaning_of(VALUES))

@@ -1,0 +1,61 @@
+"""Steps that several scenarios of this level share."""
+
+import subprocess
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+
+from tests.conformance.program import Event, Transaction
+from tests.conformance.rig import Rig, expect
+
+LEASE_MS = 10_000
+"""For scenarios that break connections: a delivery that is lost on its way comes again when its lease ends."""
+
+
+def expect_committed(*senders: Transaction) -> None:
+    for sender in senders:
+        expect(f"the outcome of {sender.label}", sender.outcome(), "committed")
+
+
+def publish_at_once(rig: Rig, senders: Sequence[Transaction]) -> None:
+    """Let open transactions write, publish and return, without waiting for any of them."""
+    for sender in senders:
+        expect("the error of an INSERT", sender.write(), None)
+    for sender in senders:
+        sender.send("publish", topic=rig.broker.outgoing, key=sender.label, label=sender.label)
+        sender.send("return")
+
+
+def wait_health(rig: Rig, what: str, holds: Callable[[Event], object]) -> None:
+    """Wait for a state of the client's health. The client must be live all the while."""
+
+    def look() -> object:
+        health = rig.program.health()
+        assert health["live"], f"the client is not live, although no restart would help: {health}"
+        return holds(health)
+
+    rig.wait_for(f"health to show {what}", look)
+
+
+def wait_ready(rig: Rig) -> None:
+    wait_health(rig, "readiness", lambda health: health["ready"] and not health["problems"])
+
+
+def wait_problem(rig: Rig, cause: str) -> None:
+    def names_cause(health: Event) -> bool:
+        return not health["ready"] and any(cause in problem.lower() for problem in health["problems"])
+
+    wait_health(rig, f"a problem with the {cause}", names_cause)
+
+
+@contextmanager
+def relay(rig: Rig) -> Iterator[None]:
+    words = ["--server", rig.broker_link.proxy.address, "relay", rig.database.url, "--group", rig.broker.group]
+    with (
+        rig.program.log.open("ab") as log,
+        subprocess.Popen([sys.executable, "-P", "-m", "tallymq.cli", *words], stdout=log, stderr=log) as process,
+    ):
+        try:
+            yield
+        finally:
+            process.kill()
