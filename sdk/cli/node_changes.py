@@ -23,6 +23,8 @@ from tallymq.cli.printer import item_of
 from tallymq.cli.values import duration_between, length, valid_text
 from tallymq.proto.refusals import Error
 
+REBALANCE_HINT = "After the last change of nodes, run `tallymq cluster rebalance` to share the load."
+
 token_lifetime = duration_between(1_000, 604_800_000)
 
 
@@ -104,6 +106,8 @@ def add(
 
     newcomer = _Newcomer(name, host, ca_key, out, config_dir)
     _admit(run, change, newcomer, f"Add {name}?", dry_run=dry_run, yes=yes, waits=waits)
+    if not dry_run:
+        run.printer.say(REBALANCE_HINT)
 
 
 @node.command(
@@ -159,6 +163,7 @@ def remove(run: Run, name: str, dry_run: bool, yes: bool, waits: bool) -> None:
     _wait_for_end(run, begun, waits=waits)
     if waits:
         run.printer.say(f"{name} is no longer a member: stop it. The other nodes hold all its data.")
+    run.printer.say(REBALANCE_HINT)
 
 
 def _admit(

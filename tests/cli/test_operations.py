@@ -116,6 +116,7 @@ def test_node_add_prints_the_one_command_for_the_new_machine(tallymq: Tallymq, s
         "Run this on the new machine, ADDRESS being where the other nodes reach it, and give it the token,",
         "shown this once, as its first line:",
         f"Operation {NUMBER} continues in the background; `tallymq operation wait {NUMBER}` follows it again.",
+        "After the last change of nodes, run `tallymq cluster rebalance` to share the load.",
     ]
     asked = {"node": "node-4", "zone": "room-2", "token_lifetime_ms": 900_000}
     assert server.asked["AddNode"] == [admin.AddNodeRequest(**asked, dry_run=True), admin.AddNodeRequest(**asked)]
@@ -143,6 +144,7 @@ def test_a_removal_is_followed_to_its_end(tallymq: Tallymq, server: Canned) -> N
     assert removed.err.splitlines() == [
         "1. node-4 joins.", "2. It gets copies.", "1 of 2 shards, 72 %, about 150.0 MiB of 200.0 MiB",
         "node-4 is no longer a member: stop it. The other nodes hold all its data.",
+        "After the last change of nodes, run `tallymq cluster rebalance` to share the load.",
     ]  # fmt: skip
     assert tallymq("node", "remove", "node-4", "--yes", "-o", "json").data["steps"] == STEP_ITEMS
 

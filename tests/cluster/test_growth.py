@@ -69,10 +69,14 @@ def attempt(operated, words):
 
 
 def add_shards(operated):
-    add, show = commands("Add shards")
+    add = ["shard", "add", "--total", str(SHARDS), "--yes"]
     attempt(operated, add)
     attempt(operated, add)  # Repeating it adds no more.
-    wait_for("all shards to be listed", lambda: len(operated.ask(*show)) == SHARDS, END_S)
+    wait_for("all shards to be listed", lambda: len(operated.ask("shard", "list")) == SHARDS, END_S)
+
+
+def add_queues(operated):
+    attempt(operated, ["topic", "update", TOPIC, "--queues", str(QUEUES), "--yes"])
 
 
 def join(operated, name, operation, joining):
@@ -163,7 +167,7 @@ def test_a_cluster_grows_under_load_while_a_drained_node_is_down(tmp_path):
         operated.cluster.node("node-2").stop()
         follow(operated, "Set the replication factor")
         add_shards(operated)
-        follow(operated, "Use the new shards")
+        add_queues(operated)
         operated.cluster.node("node-2").start()
         operated.cluster.node("node-2").wait_ready(END_S)
         follow(operated, "End the maintenance")
@@ -187,10 +191,12 @@ def test_three_nodes_grow_to_six_and_four_shards_to_twelve_under_load(tmp_path):
         for name in ("node-4", "node-5", "node-6"):
             add_node(operated, name)
         add_shards(operated)
-        follow(operated, "Use the new shards")
+        add_queues(operated)
         assert {queue["shard"] for queue in operated.ask("topic", "show", TOPIC)["queues"]} == set(range(SHARDS))
         wait_even(operated, 3)
         assert any("discarded the replica" in node.log.read_text() for node in operated.cluster.nodes)
+        follow(operated, "Rebalance")
+        assert len(operated.ask("shard", "list")) == 19
 
 
 @pytest.mark.soak
@@ -199,7 +205,7 @@ def test_added_shards_survive_a_crash_of_all_nodes_a_lost_disk_and_other_replica
     with operating(tmp_path, nodes=4, **settings) as operated, load(operated.cluster.url, "new"):
         cluster = operated.cluster
         add_shards(operated)
-        follow(operated, "Use the new shards")
+        add_queues(operated)
         follow(operated, "Set the replication factor")
         for node in cluster.nodes:
             node.kill()

@@ -124,7 +124,7 @@ def _busy_topic(admin: Admin, topic: Topic, rate: float, earlier: Sequence[Queue
         obstacle = "its senders do not use all that it has, as happens with request ids"
         return replace(load, queue_weights=stored, obstacle=obstacle)
     # Senders without keys favour a few queues at a time, but use all alike in the long run. So there are no weights.
-    return replace(load, obstacle=_topic_obstacle(topic, queues) or _client_obstacle(admin, topic.name, groups))
+    return replace(load, obstacle=_topic_obstacle(topic, queues) or client_obstacle(admin, topic.name, groups))
 
 
 def is_skewed(counts: Sequence[int]) -> bool:
@@ -166,7 +166,8 @@ def _topic_obstacle(topic: Topic, queues: Sequence[Queue]) -> str:
     return next((text for text, applies in obstacles.items() if applies), "")
 
 
-def _client_obstacle(admin: Admin, topic: str, groups: Collection[str]) -> str:
+def client_obstacle(admin: Admin, topic: str, groups: Collection[str]) -> str:
+    """Return how more queues would affect the topic's consumer `groups` or other clients, or ""."""
     for name in sorted(groups):
         try:
             group = admin.describe_group(name).group
