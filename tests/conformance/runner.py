@@ -56,7 +56,12 @@ def assert_conforms(
 ) -> None:
     """Fail a test unless the program passes every scenario for which it has the features."""
     failures = [verdict for verdict in run(command, folder, database, scenarios) if verdict.result == "FAILED"]
-    assert not failures, "\n".join(f"{each}\n{each.log.read_text('utf-8')[-4_000:]}" for each in failures)
+    assert not failures, report(failures)
+
+
+def report(verdicts: Sequence[Verdict]) -> str:
+    """Return the verdicts, each with the end of its log."""
+    return "\n".join(f"{each}\n{each.log.read_text('utf-8')[-4_000:]}" for each in verdicts)
 
 
 def run(

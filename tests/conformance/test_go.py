@@ -2,26 +2,19 @@
 
 import pytest
 
+from tests.conformance.libraries import go_program
 from tests.conformance.runner import assert_conforms
-from tests.support import toolchains
 
 pytestmark = pytest.mark.needs_go
 
 
-@pytest.fixture(scope="module")
-def command(tmp_path_factory):
-    program = str(tmp_path_factory.mktemp("go") / "conformance")
-    toolchains.go(toolchains.GO_LIBRARY / "integration", "build", "-o", program, "./conformance")
-    return ["env", "GORACE=halt_on_error=1", program]
-
-
 @pytest.mark.needs_postgres
-def test_go_conforms_with_pgx(command, tmp_path):
-    assert_conforms([*command, "-pgx"], tmp_path)
+def test_go_conforms_with_pgx(tmp_path):
+    assert_conforms([*go_program(), "-pgx"], tmp_path)
 
 
 @pytest.mark.needs_postgres
 @pytest.mark.needs_mariadb
 @pytest.mark.parametrize("database", [pytest.param("postgresql", marks=pytest.mark.soak), "mariadb"])
-def test_go_conforms_with_database_sql(command, database, tmp_path):
-    assert_conforms(command, tmp_path, database)
+def test_go_conforms_with_database_sql(database, tmp_path):
+    assert_conforms(go_program(), tmp_path, database)

@@ -1,0 +1,65 @@
+"""The manual's table of libraries equals the results of the production level."""
+
+import re
+
+import pytest
+
+from tests.conformance.libraries import command_of
+from tests.conformance.runner import PRODUCTION_RULES, PRODUCTION_SCENARIOS, assert_conforms, report, run
+from tests.support.paths import ROOT
+
+LIBRARIES = [
+    "Python",
+    pytest.param("Go", marks=pytest.mark.needs_go),
+    pytest.param("Java", marks=pytest.mark.needs_java),
+    pytest.param("Node.js", marks=pytest.mark.needs_npm),
+]
+DATABASES = [
+    pytest.param("postgresql", marks=pytest.mark.needs_postgres),
+    pytest.param("mariadb", marks=[pytest.mark.needs_mariadb, pytest.mark.soak]),
+]
+SOURCES = {
+    "Python": "sdk/*.py",
+    "Go": "clients/go/*.go",
+    "Java": "clients/java/*/src/main/java/**/*.java",
+    "Node.js": "clients/node/src/*.ts",
+}
+
+
+def column_of(library):
+    """Return a library's cells, by the rule that each row links to."""
+    table = re.search(r"(^\|.*\n)+", (ROOT / PRODUCTION_RULES).read_text("utf-8"), re.MULTILINE)[0]
+    heading, _, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines())
+    return {re.search(r"\(#(.+)\)", row[0])[1]: row[heading.index(library)] for row in rows}
+
+
+def test_each_scenario_has_a_row_and_each_row_has_a_scenario():
+    assert {scenario.rule for scenario in PRODUCTION_SCENARIOS} == set(column_of("Python"))
+
+
+@pytest.mark.parametrize("library", SOURCES)
+def test_the_table_names_only_what_the_source_has(library):
+    def names_in(text):
+        # Spring spells one setting as fail-fast, failFast or FAIL_FAST.
+        return set(re.findall(r"\w+", re.sub(r"[-_]", "", text.lower())))
+
+    source = " ".join(path.read_text("utf-8") for path in ROOT.glob(SOURCES[library]))
+    options = " ".join(re.findall(r"`(.+?)`", " ".join(column_of(library).values())))
+    assert names_in(options) - names_in(source) == set()
+
+
+@pytest.mark.parametrize("database", DATABASES)
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_library_does_what_the_table_says(library, database, tmp_path):
+    verdicts = run(command_of(library, database), tmp_path, database, PRODUCTION_SCENARIOS)
+    unmet = [verdict for verdict in verdicts if verdict.result != "passed"]
+    denied = {rule for rule, cell in column_of(library).items() if cell == "no"}
+    assert {verdict.scenario.rule for verdict in unmet} == denied, report(unmet)
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_handler_may_switch_its_database_on_mariadb(library, tmp_path):
+    """Only on MySQL does a library read its tables after the handler."""
+    scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule == "other-schemas"]
+    assert_conforms(command_of(library, "mariadb"), tmp_path, "mariadb", scenarios)
