@@ -39,6 +39,15 @@ def programs_path(boot: str) -> str:
     return f"{target}/classes:{target}/dependency/*"
 
 
+def spring_path(boot: str) -> str:
+    """Return only Spring's jars, for a version of Spring Boot whose JUnit is too old for the test programs."""
+    install_library()
+    target = PROGRAMS / "target" / boot
+    options = (f"-Dboot.version={boot}", "-DincludeGroupIds=org.springframework")
+    _build(PROGRAMS, target / "done", [], *options, "dependency:copy-dependencies")
+    return f"{target}/dependency/*"
+
+
 def command(classes: str, main: str) -> list[str]:
     return [program_path("java"), *QUICK_JVM, "-Xmx256m", "-cp", classes, main]
 

@@ -52,7 +52,7 @@ def compile_guide(boot, folder):
 
 
 def assert_junit_passes(boot, classes, cluster, server, more_classes=None, **variables):
-    path = java.programs_path(boot) + (f":{more_classes}" if more_classes else "")
+    path = (f"{more_classes}:" if more_classes else "") + java.programs_path(boot)
     _, *launcher = java.command(path, "org.junit.platform.console.ConsoleLauncher")
     arguments = [f"-Djdk.net.hosts.file={HOSTS}", *launcher]
     selection = [f"--select-class=tests.{name}Test" for name in classes.split()]
@@ -95,6 +95,12 @@ def test_the_situations_and_the_starter(cluster, boot, database, tmp_path):
         assert notices
         cursor.execute("SELECT message_id FROM tallymq_inbox WHERE consumer_group = ''")
         assert set(cursor.fetchall()) == (set() if database is Postgres else notices)
+
+
+@pytest.mark.soak
+def test_aspects_work_before_spring_had_savepoint_callbacks(cluster):
+    with Postgres() as server:
+        assert_junit_passes(java.BOOT_3, "Aspect", cluster, server, more_classes=java.spring_path("3.3.13"))
 
 
 @pytest.mark.soak

@@ -4,6 +4,7 @@ import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Set;
 import org.springframework.aop.framework.autoproxy.AutoProxyUtils;
 import org.springframework.aop.scope.ScopedProxyUtils;
 import org.springframework.context.ConfigurableApplicationContext;
@@ -18,18 +19,20 @@ record BeanMethod(String beanName, Class<?> type, Method method) {
         var found = new ArrayList<BeanMethod>();
         for (String name : context.getBeanNamesForType(Object.class)) {
             Class<?> type = AutoProxyUtils.determineTargetClass(context.getBeanFactory(), name);
-            if (type == null || ScopedProxyUtils.isScopedTarget(name)) {
-                continue;
-            }
-            try {
-                for (Method method : MethodIntrospector.selectMethods(type, filter)) {
-                    found.add(new BeanMethod(name, type, method));
-                }
-            } catch (IllegalStateException missingClass) {
-                // A library's bean may have methods that name an optional dependency.
-                Problems.LOG.log(Level.INFO, "The methods of " + type + " cannot be searched for annotations.");
+            if (type != null && !ScopedProxyUtils.isScopedTarget(name)) {
+                select(type, filter).forEach(method -> found.add(new BeanMethod(name, type, method)));
             }
         }
         return found;
+    }
+
+    static Set<Method> select(Class<?> type, MethodFilter filter) {
+        try {
+            return MethodIntrospector.selectMethods(type, filter);
+        } catch (IllegalStateException missingClass) {
+            // A library's bean may have methods that name an optional dependency.
+            Problems.LOG.log(Level.INFO, "The methods of " + type + " cannot be searched for annotations.");
+            return Set.of();
+        }
     }
 }

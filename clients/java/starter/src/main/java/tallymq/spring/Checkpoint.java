@@ -10,16 +10,20 @@ import org.springframework.transaction.TransactionStatus;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionSynchronizationUtils;
+import org.springframework.util.ClassUtils;
 import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
 
 /** A savepoint that also takes back entities, publishes and callbacks. Spring's own do not work under Hibernate. */
 final class Checkpoint {
-    private final PlatformTransactionManager manager;
+    private static final boolean HAS_SAVEPOINT_CALLBACKS =
+            ClassUtils.hasMethod(TransactionSynchronization.class, "savepoint", Object.class);
+
     private final TransactionStatus status;
     private final Connection connection;
     private final Savepoint savepoint;
     private final Runnable restoreDerivations;
+    private final Runnable restoreEntities;
     private final List<TransactionSynchronization> callbacks;
 
     Checkpoint(
@@ -28,17 +32,25 @@ final class Checkpoint {
             Transaction transaction,
             Connection connection)
             throws SQLException {
-        this.manager = manager;
         this.status = status;
         this.connection = connection;
         if (Managers.isJpa(manager)) {
             status.flush();
+            restoreEntities = Jpa.saveEntities(manager);
+        } else {
+            restoreEntities = () -> {};
         }
         MyBatis.flush();
         savepoint = connection.setSavepoint();
         restoreDerivations = transaction.saveDerivations();
         callbacks = TransactionSynchronizationManager.getSynchronizations();
-        callbacks.forEach(callback -> callback.savepoint(savepoint));
+        for (TransactionSynchronization callback : callbacks) {
+            if (callback instanceof SavepointListener own) {
+                own.savepoint(savepoint);
+            } else if (HAS_SAVEPOINT_CALLBACKS) {
+                callback.savepoint(savepoint);
+            }
+        }
     }
 
     /** Throws a TallyException if only a whole rollback can undo the work. */
@@ -49,12 +61,16 @@ final class Checkpoint {
         // For newer callbacks, such as transactional events, this is the rollback of their whole transaction.
         List<TransactionSynchronization> newer = removeNewerCallbacks();
         newer.forEach(TransactionSynchronization::beforeCompletion);
-        callbacks.forEach(callback -> callback.savepointRollback(savepoint));
+        for (TransactionSynchronization callback : callbacks) {
+            if (callback instanceof SavepointListener own) {
+                own.savepointRollback(savepoint);
+            } else if (HAS_SAVEPOINT_CALLBACKS) {
+                callback.savepointRollback(savepoint);
+            }
+        }
         connection.rollback(savepoint);
         restoreDerivations.run();
-        if (Managers.isJpa(manager)) {
-            Jpa.current(manager).orElseThrow().clear();
-        }
+        restoreEntities.run();
         MyBatis.clear();
         TransactionSynchronizationUtils.invokeAfterCompletion(newer, TransactionSynchronization.STATUS_ROLLED_BACK);
     }

@@ -5,6 +5,7 @@ import jakarta.persistence.EntityManagerFactory;
 import jakarta.transaction.Synchronization;
 import java.util.Objects;
 import java.util.Optional;
+import org.hibernate.Session;
 import org.springframework.orm.jpa.EntityManagerHolder;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.transaction.TransactionManager;
@@ -32,6 +33,15 @@ final class Jpa {
     /** Returns false unless the provider will run the step just before COMMIT, and roll back if the step throws. */
     static boolean runLast(TransactionManager manager, Runnable step) {
         return HAS_HIBERNATE && LastInHibernate.register(current(manager).orElseThrow(), step);
+    }
+
+    /** Returns a task that takes the flushed entities back to this point, once their rows have been rolled back. */
+    static Runnable saveEntities(TransactionManager manager) {
+        EntityManager entities = current(manager).orElseThrow();
+        if (HAS_HIBERNATE && entities.getDelegate() instanceof Session) {
+            return new ManagedEntities(entities)::restore;
+        }
+        return entities::clear;
     }
 
     /** Hibernate calls its synchronizations in their order, after its last flush and all its other callbacks. */

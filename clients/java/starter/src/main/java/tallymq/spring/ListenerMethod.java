@@ -14,6 +14,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.TallyException;
+import tallymq.internal.common.BoundedLog;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.UnreadableBodyException;
 
@@ -26,7 +27,8 @@ record ListenerMethod(
         TransactionDefinition definition,
         boolean isTransactional,
         boolean allowsNewTransactions,
-        boolean keepsFailedTries) {
+        boolean keepsFailedTries,
+        BoundedLog undoneLog) {
     /** Not a synchronization, because Spring suspends those before it begins another transaction. */
     private static final ThreadLocal<ListenerMethod> RUNNING = new ThreadLocal<>();
 
@@ -53,11 +55,22 @@ record ListenerMethod(
             if (keepsFailedTries) {
                 call(arguments);
             } else {
-                Tries.run(method, () -> call(arguments));
+                Tries.run(method, () -> call(arguments)).ifPresent(failure -> reportUndoneTries(delivery, failure));
             }
         } finally {
             RUNNING.remove();
         }
+    }
+
+    private void reportUndoneTries(Delivery delivery, Throwable lastFailure) {
+        String text = "The listener %s acknowledges message %s of %s, although all of its tries have failed and are "
+                + "rolled back. If @Recover needs what they wrote, set keepFailedTries on @TallyListener.";
+        TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+            @Override
+            public void afterCommit() {
+                undoneLog.log(text.formatted(definition.getName(), delivery.id(), delivery.topic()), lastFailure);
+            }
+        });
     }
 
     private void call(Object[] arguments) throws Exception {

@@ -1,5 +1,6 @@
 package tallymq.spring;
 
+import java.lang.System.Logger.Level;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.lang.reflect.Type;
@@ -26,6 +27,7 @@ import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
 import tallymq.Message;
+import tallymq.internal.common.BoundedLog;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Require;
 
@@ -85,7 +87,8 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
                 definition,
                 annotation.transactional(),
                 annotation.allowNewTransactions(),
-                annotation.keepFailedTries());
+                annotation.keepFailedTries(),
+                new BoundedLog(Level.ERROR, "such messages"));
     }
 
     private void requireReadable(Method method, Type parameter) {
@@ -145,7 +148,7 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         return context.getEnvironment().resolveRequiredPlaceholders(text);
     }
 
-    private static boolean isListener(Method method) {
+    static boolean isListener(Method method) {
         return AnnotatedElementUtils.hasAnnotation(method, TallyListener.class);
     }
 

@@ -32,7 +32,8 @@ public final class TallyAutoConfiguration {
     @ConditionalOnExpression("!'${tallymq.mode:}'.equalsIgnoreCase('test')")
     @ConditionalOnMissingBean(TestTally.class)
     @EnableConfigurationProperties(TallyProperties.class)
-    @Import({TransactionTracker.class, HealthIndicators.Boot3.class, HealthIndicators.Boot4.class})
+    @Import({TransactionTracker.class, ScopedListeners.class, HealthIndicators.Boot3.class, HealthIndicators.Boot4.class
+    })
     static class WithBroker {
         @Bean
         @DependsOnDatabaseInitialization

@@ -42,7 +42,7 @@ import tallymq.internal.receiving.Interception;
  *
  * <p>It follows Spring's transactions, and requires one if the context has a transaction manager.
  */
-@Import(TransactionTracker.class)
+@Import({TransactionTracker.class, ScopedListeners.class})
 @EnableConfigurationProperties(TallyProperties.class)
 public final class TestTally implements Tally {
     private final ConfigurableApplicationContext context;
@@ -185,7 +185,7 @@ public final class TestTally implements Tally {
             implements Delivery {}
 
     /** The messages of one transaction. */
-    private final class Pending implements TransactionSynchronization {
+    private final class Pending implements TransactionSynchronization, SavepointListener {
         final List<Message> messages = new ArrayList<>();
         private final Map<Object, Integer> countsBySavepoint = new HashMap<>();
 

@@ -5,6 +5,7 @@ import java.lang.reflect.Method;
 import java.sql.SQLException;
 import java.util.Arrays;
 import java.util.List;
+import java.util.Optional;
 import java.util.stream.Stream;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.aopalliance.intercept.MethodInvocation;
@@ -13,6 +14,7 @@ import org.springframework.aop.Advisor;
 import org.springframework.aop.PointcutAdvisor;
 import org.springframework.aop.framework.Advised;
 import org.springframework.aop.framework.AopProxyUtils;
+import org.springframework.aop.scope.ScopedObject;
 import org.springframework.transaction.interceptor.TransactionInterceptor;
 import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
@@ -25,6 +27,8 @@ import tallymq.internal.tables.SqlErrors;
  * call, and all tries would commit. So the failed tries of a repeated call are rolled back, or else the attempt fails.
  *
  * <p>Other calls stay. An aspect may fan out over items or tenants, or answer an exception that follows a wanted write.
+ *
+ * <p>These rules are frozen, because programs rely on them. Describe a further case in the guide, and add no rule.
  */
 final class Tries {
     private static final ThreadLocal<Tries> CURRENT = new ThreadLocal<>();
@@ -44,6 +48,7 @@ final class Tries {
     private final OpenTransaction transaction;
     private @Nullable Call last;
     private @Nullable Throwable refusal;
+    private @Nullable Throwable undoneFailure;
     private boolean isInside;
 
     /** A call that has ended. Its failure is null after a success. */
@@ -64,6 +69,9 @@ final class Tries {
 
     /** Adds the innermost advice to a bean that has aspects on this method. Other listeners pay for no savepoint. */
     static void watch(Object bean, Class<?> type, Method method) {
+        if (bean instanceof ScopedObject && AopProxyUtils.getSingletonTarget(bean) == null) {
+            return; // The aspects are on its targets, which ScopedListeners watches.
+        }
         Advised innermost = null;
         boolean hasAspects = false;
         for (Object layer = bean; layer instanceof Advised proxy; layer = AopProxyUtils.getSingletonTarget(layer)) {
@@ -75,8 +83,8 @@ final class Tries {
         }
     }
 
-    /** Runs the call of a listener's proxy, in the listener's transaction. */
-    static void run(Method method, Managers.Work call) throws Exception {
+    /** Calls a listener's proxy in its transaction. Returns the last failure if all tries of a call were undone. */
+    static Optional<Throwable> run(Method method, Managers.Work call) throws Exception {
         var tries = new Tries(method, OpenTransaction.current());
         CURRENT.set(tries);
         try {
@@ -87,7 +95,8 @@ final class Tries {
         if (tries.refusal != null) { // An aspect has swallowed it, as @Recover does.
             ReflectionUtils.rethrowException(tries.refusal);
         }
-        tries.warnOfSwallowedFailure();
+        tries.noteSwallowedFailure();
+        return Optional.ofNullable(tries.undoneFailure);
     }
 
     private static boolean mayRepeat(Advisor advisor, Class<?> type, Method method) {
@@ -135,7 +144,7 @@ final class Tries {
             return false;
         }
         if (!last.hasArguments(arguments)) {
-            warnOfSwallowedFailure();
+            noteSwallowedFailure();
             return false;
         }
         Throwable failure = last.failure();
@@ -172,8 +181,13 @@ final class Tries {
         }
     }
 
-    private void warnOfSwallowedFailure() {
-        if (last != null && last.failure() != null && !last.isUndone()) {
+    private void noteSwallowedFailure() {
+        if (last == null || last.failure() == null) {
+            return;
+        }
+        if (last.isUndone()) {
+            undoneFailure = last.failure();
+        } else {
             warn(SWALLOWED);
         }
     }

@@ -51,7 +51,7 @@ public final class Services {
         var factory = new LocalContainerEntityManagerFactoryBean();
         factory.setDataSource(pool);
         factory.setJpaVendorAdapter(new HibernateJpaVendorAdapter());
-        factory.setManagedTypes(PersistenceManagedTypes.of(Note.class.getName()));
+        factory.setManagedTypes(PersistenceManagedTypes.of(Note.class.getName(), Wallet.class.getName()));
         return factory;
     }
 }

@@ -3,10 +3,13 @@ package tests;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
+import jakarta.persistence.EntityManager;
 import jakarta.persistence.EntityManagerFactory;
+import jakarta.persistence.PersistenceContext;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.aopalliance.intercept.MethodInterceptor;
 import org.apache.ibatis.annotations.Insert;
 import org.apache.ibatis.annotations.Select;
@@ -23,15 +26,19 @@ import org.mybatis.spring.SqlSessionTemplate;
 import org.mybatis.spring.transaction.SpringManagedTransactionFactory;
 import org.springframework.aop.ProxyMethodInvocation;
 import org.springframework.aop.framework.ProxyFactory;
+import org.springframework.aop.scope.ScopedObject;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.context.annotation.Scope;
+import org.springframework.context.annotation.ScopedProxyMode;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import programs.Note;
 import programs.Services;
+import programs.Wallet;
 import tallymq.Delivery;
 import tallymq.Message;
 import tallymq.Tally;
@@ -140,7 +147,7 @@ class AspectTest {
 
         @Override
         public Object postProcessAfterInitialization(Object bean, String name) {
-            if (!(bean instanceof Noting)) {
+            if (!(bean instanceof Noting) || bean instanceof ScopedObject) {
                 return bean;
             }
             var factory = new ProxyFactory(bean);
@@ -248,6 +255,86 @@ class AspectTest {
     void aListenerCanKeepItsFailedTries() throws Exception {
         try (App app = new App().start(FanOut.class, Keeping.class, ListenerTest.Calls.class)) {
             assertThat(wordsAfter(app, "fail fail")).containsExactly("fail", "fail", "noted", "noted");
+        }
+    }
+
+    @Test
+    void tenMessagesAMinuteAreReportedIfAllTheirTriesAreRolledBack() throws Exception {
+        try (App app = new App().start(FanOut.class, Noting.class, ListenerTest.Calls.class)) {
+            wordsAfter(app, "fail");
+            wordsAfter(app, "a");
+            assertThat(logs.errors()).isEmpty();
+            for (int sent = 0; sent < 11; sent++) {
+                wordsAfter(app, "fail fail");
+            }
+        }
+        assertThat(logs.errors()).hasSize(10).allMatch(line -> line.matches(".*message \\w{32} .*keepFailedTries.*"));
+    }
+
+    /** Has the proxy of {@code @RefreshScope}, and a new target for each call. */
+    @Scope(value = "prototype", proxyMode = ScopedProxyMode.TARGET_CLASS)
+    static class Scoped extends Noting {}
+
+    @Test
+    void theFailedTriesOfAScopedBeanAreRolledBack() throws Exception {
+        try (App app = new App().start(FanOut.class, Scoped.class, ListenerTest.Calls.class)) {
+            assertThat(wordsAfter(app, "fail fail")).containsExactly("noted");
+            assertThat(wordsAfter(app, "a fail fail")).containsExactly("a", "noted");
+        }
+    }
+
+    /** Loads two entities, and changes them before and after the listener's two tries. */
+    static class Charging implements BeanPostProcessor {
+        @Override
+        public Object postProcessAfterInitialization(Object bean, String name) {
+            if (!(bean instanceof Crediting listener)) {
+                return bean;
+            }
+            var factory = new ProxyFactory(bean);
+            factory.addAdvice((MethodInterceptor) call -> {
+                Wallet child = listener.entities.find(Wallet.class, call.getArguments()[0]);
+                Wallet parent = child.parent;
+                child.balance += 1;
+                catchThrowable(((ProxyMethodInvocation) call).invocableClone()::proceed);
+                call.proceed();
+                child.balance += 10;
+                parent.balance += 1;
+                child.parent.balance += 10;
+                return null;
+            });
+            return factory.getProxy();
+        }
+    }
+
+    static class Crediting {
+        private final AtomicBoolean hasFailed = new AtomicBoolean();
+
+        @PersistenceContext
+        EntityManager entities;
+
+        @TallyListener(topic = "${topic}", maxAttempts = 1)
+        public void receive(Integer id) {
+            Wallet wallet = entities.find(Wallet.class, id);
+            wallet.balance += 100;
+            entities.flush();
+            wallet.balance += 1000;
+            if (!hasFailed.getAndSet(true)) {
+                entities.persist(new Wallet());
+                throw new IllegalStateException("the mail server is busy");
+            }
+        }
+    }
+
+    @Test
+    void anOuterAspectsEntitiesOutlastTheRollbackOfATry() throws Exception {
+        try (App app = new App(Services.pool(App.URL, 4), true).start(Charging.class, Crediting.class)) {
+            app.db.execute("CREATE TABLE wallet (id INT PRIMARY KEY, parent_id INT, balance INT, version INT)");
+            app.db.update("INSERT INTO wallet VALUES (1, 2, 0, 0), (2, NULL, 0, 0), (3, 2, 0, 0)");
+            app.send(app.message(1));
+            String changed = "SELECT 1 FROM wallet WHERE version > 0";
+            App.await("the outcome", () -> logs.has("dead letter") || !app.db.queryForList(changed).isEmpty());
+            assertThat(app.db.queryForList("SELECT balance FROM wallet ORDER BY id", Integer.class))
+                    .containsExactly(1111, 11, 0);
         }
     }
 
