@@ -15,12 +15,17 @@ import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.TimeoutException;
 import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.dao.ConcurrencyFailureException;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.DelegatingDataSource;
+import org.springframework.transaction.support.TransactionSynchronization;
+import org.springframework.transaction.support.TransactionSynchronizationManager;
 import programs.Note;
 import programs.Services;
 import tallymq.Delivery;
@@ -313,6 +318,47 @@ class FaultsTest {
             app.send(app.message("A"));
             assertThat(app.drain()).isEqualTo("A");
             assertThat(seen).filteredOn(thread -> thread.toString().contains(app.name)).hasSize(2);
+        }
+    }
+
+    /** Another thread writes after the rollback, and before the return to auto-commit, which would commit that. */
+    static class Racing extends ListenerTest.Recording {
+        @TallyListener(topic = "${topic}", maxAttempts = 1)
+        void receive(String insert) throws TimeoutException {
+            Connection connection = DataSourceUtils.getConnection(db.getDataSource());
+            Runnable write = () -> calls.seen.add(String.valueOf(catchThrowable(() -> execute(connection, insert))));
+            TransactionSynchronizationManager.registerSynchronization(new TransactionSynchronization() {
+                @Override
+                public void afterCompletion(int status) {
+                    CompletableFuture.runAsync(write).join();
+                }
+            });
+            throw new TimeoutException();
+        }
+    }
+
+    @Test
+    void anotherThreadCannotWriteOnceTheAttemptHasFailed() throws Exception {
+        try (App app = new App().start(ListenerTest.Calls.class, Racing.class)) {
+            app.db.execute("CREATE TABLE " + app.name + " (n INT)");
+            app.send(app.message("INSERT INTO " + app.name + " VALUES (1)"));
+            assertThat(App.take(app.context.getBean(ListenerTest.Calls.class).seen))
+                    .asString()
+                    .contains("attempt has ended");
+        }
+    }
+
+    @ParameterizedTest
+    @ValueSource(booleans = {false, true})
+    void aConnectionThatCannotBeginGoesBackToThePool(boolean jpa) throws Exception {
+        try (var logs = new Logs();
+                App app = new App(pool, jpa).start(App.Collector.class)) {
+            pool.hook = connection -> connection.unwrap(Connection.class).close();
+            app.tally().sendWithoutTransaction(app.message("A"));
+            App.await("the outage", () -> logs.has("Handling topic " + app.name));
+            pool.recover();
+            assertThat(app.next().attempt()).isEqualTo(1);
+            App.await("a free pool", () -> pool.real.getHikariPoolMXBean().getActiveConnections() == 0);
         }
     }
 

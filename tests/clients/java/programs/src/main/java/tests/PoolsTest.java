@@ -14,8 +14,10 @@ import com.alibaba.druid.wall.spi.MySqlWallProvider;
 import com.alibaba.druid.wall.spi.PGWallProvider;
 import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.LinkedBlockingQueue;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -25,6 +27,9 @@ import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.test.util.ReflectionTestUtils;
 import org.springframework.transaction.annotation.Transactional;
 import tallymq.Delivery;
+import tallymq.RejectException;
+import tallymq.Subscription;
+import tallymq.TallyClient;
 import tallymq.internal.tables.Database;
 import tallymq.spring.TallyListener;
 
@@ -50,6 +55,31 @@ class PoolsTest {
                     .isEqualTo(3);
         } finally {
             ReflectionTestUtils.invokeMethod(pool, "close");
+        }
+    }
+
+    /** Tomcat's pool leaves a connection's statements open, and they would run in auto-commit mode. */
+    @Test
+    void aStatementCannotWriteAfterItsAttempt() throws Exception {
+        var pool = new org.apache.tomcat.jdbc.pool.DataSource();
+        pool.setUrl(App.URL);
+        pool.setDriverClassName(DriverManager.getDriver(App.URL).getClass().getName());
+        pool.setInitialSize(1);
+        var statements = new LinkedBlockingQueue<Statement>();
+        try (var logs = new Logs();
+                App app = new App().start();
+                TallyClient client = TallyClient.builder(app.name, pool).nodes(App.NODES).build()) {
+            app.db.execute("CREATE TABLE " + app.name + " (n INT)");
+            client.listen(Subscription.to(app.name), (connection, delivery) -> {
+                statements.add(connection.createStatement());
+                throw new RejectException("too slow");
+            });
+            app.send(app.message("A"));
+            App.await("the attempt's end", () -> logs.has("has rejected", app.name));
+            assertThatThrownBy(() -> App.take(statements).execute("INSERT INTO " + app.name + " VALUES (1)"))
+                    .hasMessageContaining("attempt has ended");
+        } finally {
+            pool.close();
         }
     }
 

@@ -1,16 +1,20 @@
 package tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
+import static org.junit.jupiter.api.Assumptions.assumeTrue;
 
+import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.stream.IntStream;
 import javax.sql.DataSource;
 import org.hibernate.context.spi.CurrentTenantIdentifierResolver;
 import org.junit.jupiter.api.AutoClose;
 import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.lookup.AbstractRoutingDataSource;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -101,6 +105,63 @@ class TenantTest {
         App.await("the rejection", () -> logs.has("has rejected", "inbox pruned"));
         assertThat(app.db.queryForList("SELECT attempt FROM invoice", Integer.class)).containsExactly(1);
         assertThat(acme.queryForList("SELECT attempt FROM invoice")).hasSize(1);
+    }
+
+    @Test
+    void aTenantWithoutTablesHoldsUpNoOtherAndKeepsItsAttempts() throws Exception {
+        var main = Services.pool(App.URL, 4);
+        new JdbcTemplate(main).execute("CREATE DATABASE bare");
+        String url = App.URL.replaceFirst("/\\w+\\?", "/bare?");
+        var bare = Services.pool(url, 4);
+        var ids = new LinkedBlockingQueue<String>();
+        var app = new App(new Routing(main, bare), false, "tallymq.listener.max-attempts=1", "tallymq.topics[0].queues=1");
+        app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> {
+            ids.add(delivery.id());
+            TENANT.set(delivery.tag());
+            try {
+                invocation.proceed();
+            } finally {
+                TENANT.remove();
+            }
+        });
+        try (main; bare; App started = app.start(App.Collector.class)) {
+            List<String> keys = IntStream.range(0, 24).mapToObj(String::valueOf).toList();
+            keys.forEach(key -> app.send(app.message("A").withKey(key).withTag("acme")));
+            assertThat(app.drain()).isEmpty();
+            assertThat(ids).anyMatch(id -> logs.has(id, "is unusable"));
+            assertThat(app.health()).startsWith("DOWN").contains("tallymq_inbox");
+
+            new App(new DriverManagerDataSource(url), false).start().close();
+            var arrived = app.context.getBean(App.Collector.class).deliveries;
+            App.await("the tenant's messages", () -> arrived.size() >= keys.size());
+            assertThat(arrived).map(Delivery::key).containsExactlyInAnyOrderElementsOf(keys);
+            App.await("good health", () -> app.health().startsWith("UP"));
+        }
+    }
+
+    static class Switching extends ListenerTest.Recording {
+        @TallyListener(topic = "${topic}", maxAttempts = 1)
+        void receive(String tenant) throws SQLException {
+            DataSourceUtils.getConnection(db.getDataSource()).setCatalog(tenant);
+            db.update("INSERT INTO invoice VALUES (1)");
+        }
+    }
+
+    @Test
+    void aListenerMaySelectAnotherDatabaseOnMySql() throws Exception {
+        assumeTrue(!App.ON_POSTGRES);
+        var pool = Services.pool(App.URL, 4);
+        pool.setCatalog("bank");
+        var app = new App(pool, false);
+        // With an interceptor, the horizon is also read after the listener.
+        app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> invocation.proceed());
+        try (App started = app.start(ListenerTest.Calls.class, Switching.class)) {
+            app.db.execute("CREATE DATABASE " + app.name);
+            app.db.execute("CREATE TABLE " + app.name + ".invoice (attempt INT)");
+            app.send(app.message(app.name));
+            app.send(app.message(app.name));
+            App.await("both rows", () -> app.db.queryForList("SELECT 1 FROM " + app.name + ".invoice").size() == 2);
+        }
     }
 
     @Test

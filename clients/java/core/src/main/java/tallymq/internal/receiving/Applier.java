@@ -91,6 +91,9 @@ final class Applier {
             failure = attempt.refusal != null ? attempt.refusal : error;
         } finally {
             attempts.end(attempt);
+            if (attempt.connection != null) {
+                attempt.connection.close();
+            }
         }
         return judge(attempt, message, failure);
     }
@@ -103,6 +106,7 @@ final class Applier {
         if (!inbox.claim(sql, message, snapshotExpiry)) {
             return;
         }
+        Sql.Step lateCheck = inbox.lateCheck(sql, message);
         attempt.stage = Attempt.Stage.HANDLING;
         message.requireDecompressed();
         transaction.setCause(message.raw().getCause());
@@ -110,7 +114,8 @@ final class Applier {
         attempt.connection = connection;
         transaction.whenFailing(connection::beforeRollback);
         transaction.verifyBy(unused -> {
-            confirmClaim(attempt, sql, message);
+            connection.excludeOtherThreads();
+            confirmClaim(attempt, lateCheck);
             connection.verify();
             attempt.stage = Attempt.Stage.COMMITTING;
         });
@@ -127,9 +132,9 @@ final class Applier {
         attempt.stage = Attempt.Stage.RETURNED;
     }
 
-    private void confirmClaim(Attempt attempt, Sql sql, Received message) throws SQLException {
+    private static void confirmClaim(Attempt attempt, Sql.Step lateCheck) throws SQLException {
         try {
-            inbox.confirm(sql, message);
+            lateCheck.run();
         } catch (StaleDeliveryException | RejectException refusal) {
             attempt.refusal = refusal;
             throw refusal;

@@ -7,6 +7,9 @@ import java.lang.reflect.Proxy;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.util.Set;
+import java.util.concurrent.locks.ReadWriteLock;
+import java.util.concurrent.locks.ReentrantReadWriteLock;
 import org.jspecify.annotations.Nullable;
 import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
@@ -14,11 +17,19 @@ import tallymq.internal.tables.SqlErrors;
 /** Watches how a handler's transaction ends, because what follows a rollback would commit without the inbox row. */
 final class HandlerConnection {
     private static final String INVALID_TRANSACTION_TERMINATION = "2D000";
+    private static final Set<String> ALWAYS_ALLOWED =
+            Set.of("cancel", "close", "isClosed", "equals", "hashCode", "toString");
 
     /** Refuses to commit, and is read-only after a rollback. */
     final Connection view;
 
     private final Sql sql;
+    private final Thread owner = Thread.currentThread();
+    /** Each call holds the read lock, so that none slips in between the rollback and the return to auto-commit. */
+    private final ReadWriteLock calls = new ReentrantReadWriteLock();
+
+    private boolean isEnding;
+    private volatile boolean isClosed;
     private boolean hasRolledBack;
     private boolean hasLostMark;
 
@@ -35,7 +46,23 @@ final class HandlerConnection {
         sql.verifyMark();
     }
 
+    /** Waits for the calls of other threads, and refuses their later ones. The transaction's callbacks may go on. */
+    void excludeOtherThreads() {
+        calls.writeLock().lock();
+        try {
+            isEnding = true;
+        } finally {
+            calls.writeLock().unlock();
+        }
+    }
+
+    /** Refuses all further use. Some pools leave statements open when they lend the connection again. */
+    void close() {
+        isClosed = true;
+    }
+
     void beforeRollback() {
+        excludeOtherThreads();
         hasLostMark |= sql.hasLostMark();
     }
 
@@ -66,7 +93,7 @@ final class HandlerConnection {
             return null; // The transaction's owner returns the connection to the pool.
         }
         if (name.equals("rollback") && method.getParameterCount() == 0) {
-            beforeRollback();
+            hasLostMark |= sql.hasLostMark();
             rollBack();
             return null;
         }
@@ -91,7 +118,27 @@ final class HandlerConnection {
         };
     }
 
-    private static Object proxy(Class<?> type, InvocationHandler handler) {
-        return Proxy.newProxyInstance(HandlerConnection.class.getClassLoader(), new Class<?>[] {type}, handler);
+    private Object proxy(Class<?> type, InvocationHandler handler) {
+        return Proxy.newProxyInstance(
+                HandlerConnection.class.getClassLoader(), new Class<?>[] {type}, whileOpen(handler));
+    }
+
+    private InvocationHandler whileOpen(InvocationHandler handler) {
+        return (proxy, method, arguments) -> {
+            if (ALWAYS_ALLOWED.contains(method.getName())) {
+                return handler.invoke(proxy, method, arguments);
+            }
+            calls.readLock().lock();
+            try {
+                if (isClosed || (isEnding && !Thread.currentThread().equals(owner))) {
+                    throw new SQLException(
+                            "The handler's attempt has ended, so this call on its connection has not run. "
+                                    + "Finish all database work before the handler returns.");
+                }
+                return handler.invoke(proxy, method, arguments);
+            } finally {
+                calls.readLock().unlock();
+            }
+        };
     }
 }

@@ -98,20 +98,35 @@ final class Inbox {
         return true;
     }
 
-    /** Completes a claim before COMMIT, with the reads that would have taken MySQL's snapshot. Throws like a claim. */
-    void confirm(Sql sql, Received message) throws SQLException {
-        if (sql.isPostgres()) {
-            return;
-        }
+    /** Returns the rest of a claim, to run before COMMIT: the reads that would have taken MySQL's snapshot. */
+    Sql.Step lateCheck(Sql sql, Received message) throws SQLException {
         long token = message.raw().getFencingToken();
-        if (token != 0
-                && token
-                        < new KeyLocks(sql, group, topic)
-                                .watermark(message.raw().getQueue())) {
-            throw new StaleDeliveryException();
+        if (sql.isPostgres() || (token == 0 && !mayBeRouted)) {
+            return () -> {};
         }
-        if (mayBeRouted) {
-            requireUnpruned(message, new Horizons(sql, group, topic).read());
+        String claimedIn = sql.selectedDatabase();
+        return () -> {
+            String qualifier = sql.qualifierOf(claimedIn); // The handler may have selected a tenant's database.
+            long queue = message.raw().getQueue();
+            if (token != 0 && token < new KeyLocks(sql, group, topic).watermark(qualifier, queue)) {
+                throw new StaleDeliveryException();
+            }
+            if (mayBeRouted) {
+                requireUnpruned(message, new Horizons(sql, group, topic).readIn(qualifier));
+            }
+        };
+    }
+
+    /** Returns whether an outage may concern only a database that an interceptor chose. Call it outside of those. */
+    boolean mayBePartialOutage() {
+        if (!mayBeRouted) {
+            return false;
+        }
+        try {
+            requireTables();
+            return true;
+        } catch (RuntimeException defaultDatabaseIsDown) {
+            return false;
         }
     }
 

@@ -4,11 +4,13 @@ import io.grpc.MethodDescriptor;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.Collection;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.internal.broker.Broker;
@@ -34,6 +36,7 @@ final class Leases {
     private final int leaseMs;
     private final Set<String> held = ConcurrentHashMap.newKeySet();
     private final List<String> toAcknowledge = new ArrayList<>();
+    private final AtomicInteger settling = new AtomicInteger();
     private boolean isAcknowledging;
     private long lingerMs;
 
@@ -55,8 +58,23 @@ final class Leases {
         return held.contains(message.raw().getReceipt());
     }
 
+    /** Returns a message's receipt, which the caller must extend and release from now on. */
+    String handOver(Received message) {
+        String receipt = message.raw().getReceipt();
+        held.remove(receipt);
+        return receipt;
+    }
+
+    boolean hasSettled() {
+        return held.isEmpty() && settling.get() == 0;
+    }
+
     void renew() {
-        var request = ExtendLeaseRequest.newBuilder().addAllReceipts(held).setLeaseMs(leaseMs);
+        extend(held);
+    }
+
+    void extend(Collection<String> receipts) {
+        var request = ExtendLeaseRequest.newBuilder().addAllReceipts(receipts).setLeaseMs(leaseMs);
         if (request.getReceiptsCount() > 0) {
             broker.start(BrokerGrpc.getExtendMethod(), request.build());
         }
@@ -94,8 +112,11 @@ final class Leases {
     }
 
     void release(List<Received> messages) {
-        List<String> receipts =
-                messages.stream().map(message -> message.raw().getReceipt()).toList();
+        releaseReceipts(
+                messages.stream().map(message -> message.raw().getReceipt()).toList());
+    }
+
+    void releaseReceipts(List<String> receipts) {
         if (!receipts.isEmpty()) {
             var request = ReleaseLeaseRequest.newBuilder().addAllReceipts(receipts);
             settle(BrokerGrpc.getReleaseMethod(), request.build(), receipts);
@@ -121,8 +142,10 @@ final class Leases {
 
     private <Q> CompletableFuture<SettleReply> settle(
             MethodDescriptor<Q, SettleReply> method, Q request, List<String> receipts) {
+        settling.incrementAndGet();
         return broker.start(method, request).whenComplete((reply, error) -> {
             receipts.forEach(held::remove);
+            settling.decrementAndGet();
             if (error != null) {
                 problems.logRarely(
                         Level.INFO, "An outcome was not stored, so its message may come again", error.toString());

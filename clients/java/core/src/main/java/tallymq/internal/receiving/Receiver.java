@@ -4,6 +4,7 @@ import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
@@ -48,7 +49,7 @@ public final class Receiver {
         if (listener.handling() instanceof Listener.InTransaction handling) {
             startWithInbox(listener, handling, attempts);
         } else if (listener.handling() instanceof Listener.Plain plain) {
-            start(listener, new PlainApplier(options, plain.handler(), attempts)::apply, attempts);
+            start(listener, new PlainApplier(options, plain.handler(), attempts)::apply, () -> false, attempts);
         }
     }
 
@@ -58,15 +59,20 @@ public final class Receiver {
         inbox.requireTables();
         Duration keep = settings.keepInbox();
         Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);
-        start(listener, new Applier(options, handling, attempts, database, inbox, problems)::apply, attempts);
+        var applier = new Applier(options, handling, attempts, database, inbox, problems);
+        start(listener, applier::apply, inbox::mayBePartialOutage, attempts);
         upkeep.repeat("Deleting old key locks", Duration.ofSeconds(10), inbox::cleanKeyLocks);
         if (pruner != null) {
             upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
         }
     }
 
-    private void start(Listener listener, Function<Received, Outcome> applier, Attempts attempts) {
-        var workers = new Workers(listener, applier, attempts, gate, broker, problems);
+    private void start(
+            Listener listener,
+            Function<Received, Outcome> applier,
+            BooleanSupplier mayBePartialOutage,
+            Attempts attempts) {
+        var workers = new Workers(listener, applier, mayBePartialOutage, attempts, gate, broker, problems);
         var fetcher = new Fetcher(listener.options(), broker, workers, problems);
         fetcher.start(settings.startup().failFast());
         workers.startRenewals();

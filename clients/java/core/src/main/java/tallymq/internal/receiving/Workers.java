@@ -6,6 +6,7 @@ import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import org.jspecify.annotations.Nullable;
 import tallymq.internal.broker.Broker;
@@ -22,6 +23,7 @@ final class Workers {
     private final Listener listener;
     private final Listener.Options options;
     private final Function<Received, Outcome> applier;
+    private final BooleanSupplier mayBePartialOutage;
     private final Attempts attempts;
     private final Gate gate;
     private final Problems problems;
@@ -29,6 +31,7 @@ final class Workers {
     private final ExecutorService threads;
     private final Backlog backlog;
     private final Leases leases;
+    private final ParkedMessages parked;
     private final FailureLog failures;
     private final String activity;
     private @Nullable Future<?> renewals;
@@ -36,6 +39,7 @@ final class Workers {
     Workers(
             Listener listener,
             Function<Received, Outcome> applier,
+            BooleanSupplier mayBePartialOutage,
             Attempts attempts,
             Gate gate,
             Broker broker,
@@ -43,6 +47,7 @@ final class Workers {
         this.listener = listener;
         this.options = listener.options();
         this.applier = applier;
+        this.mayBePartialOutage = mayBePartialOutage;
         this.attempts = attempts;
         this.gate = gate;
         this.problems = problems;
@@ -50,6 +55,7 @@ final class Workers {
         this.threads = Threads.daemons(options.topic(), options.concurrency());
         this.backlog = new Backlog(options.concurrency());
         this.leases = new Leases(broker, options.lease(), problems);
+        this.parked = new ParkedMessages(options, leases, timer, problems);
         this.failures = new FailureLog(options.group());
         this.activity = "Handling " + options.name();
     }
@@ -59,6 +65,7 @@ final class Workers {
         Runnable renew = () -> {
             leases.release(backlog.removeSurplus());
             leases.renew();
+            parked.renew();
             attempts.warnOfSlowHandlers();
         };
         renewals = timer.scheduleWithFixedDelay(renew, intervalMs, intervalMs, TimeUnit.MILLISECONDS);
@@ -90,6 +97,7 @@ final class Workers {
     }
 
     void releaseWaiting() {
+        parked.close();
         leases.release(backlog.removeWaiting());
     }
 
@@ -109,7 +117,7 @@ final class Workers {
     }
 
     boolean hasSettled() {
-        return leases.count() == 0;
+        return leases.hasSettled();
     }
 
     private void work(String receipt, boolean isSuspect) {
@@ -137,7 +145,11 @@ final class Workers {
             if (isSuspect) {
                 leases.beginAttempt(message);
             }
-            report(message, listener.interceptors().isEmpty() ? applier.apply(message) : intercept(message));
+            long beganNanos = System.nanoTime();
+            Outcome outcome = listener.interceptors().isEmpty() ? applier.apply(message) : intercept(message);
+            if (!park(message, outcome, Duration.ofNanos(System.nanoTime() - beganNanos))) {
+                report(message, outcome);
+            }
         } catch (RuntimeException | Error error) {
             report(message, new Outcome.Outage(error));
         }
@@ -159,6 +171,15 @@ final class Workers {
         } finally {
             attempts.end(attempt);
         }
+    }
+
+    /** Returns whether the message has been parked, so that one tenant's outage does not pause the listener. */
+    private boolean park(Received message, Outcome outcome, Duration tried) {
+        return outcome instanceof Outcome.Outage outage
+                && !Outcome.isBrokerOutage(outage.error())
+                && !threads.isShutdown()
+                && mayBePartialOutage.getAsBoolean()
+                && parked.park(message, outage.error(), tried);
     }
 
     private void report(Received message, Outcome outcome) {

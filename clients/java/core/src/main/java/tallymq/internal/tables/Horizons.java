@@ -24,17 +24,23 @@ public record Horizons(Sql sql, String group, String topic) {
 
     /** Returns the horizon of each queue that was pruned, in Unix milliseconds. */
     public Map<Long, Long> read() throws SQLException {
-        return select("");
+        return readIn("");
+    }
+
+    /** Like {@link #read}, in the database of a {@linkplain Sql#qualifierOf qualifier}. */
+    public Map<Long, Long> readIn(String qualifier) throws SQLException {
+        return select(qualifier, "");
     }
 
     /** Like {@link #read}, but takes no snapshot on MySQL. A pruner there waits until the transaction ends. */
     public Map<Long, Long> readLatest() throws SQLException {
-        return select(sql.isPostgres() ? "" : " LOCK IN SHARE MODE");
+        return select("", sql.isPostgres() ? "" : " LOCK IN SHARE MODE");
     }
 
-    private Map<Long, Long> select(String locking) throws SQLException {
+    private Map<Long, Long> select(String qualifier, String locking) throws SQLException {
         new Schema(sql).requireUnfiltered("tallymq_pruned");
-        return sql.rows("SELECT queue, before_ms FROM tallymq_pruned WHERE " + OWN + locking, group, topic).stream()
+        String query = "SELECT queue, before_ms FROM " + qualifier + "tallymq_pruned WHERE " + OWN + locking;
+        return sql.rows(query, group, topic).stream()
                 .collect(Collectors.toMap(row -> row.number(0), row -> row.number(1)));
     }
 

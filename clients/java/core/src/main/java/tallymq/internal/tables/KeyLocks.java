@@ -16,8 +16,8 @@ public record KeyLocks(Sql sql, String group, String topic) {
     private static final Duration KEPT = Duration.ofDays(7);
 
     /** Returns a queue's watermark, or 0. It takes no lock, which would make the handlers of the queue wait. */
-    public long watermark(long queue) throws SQLException {
-        String query = "SELECT MAX(token) FROM tallymq_turn WHERE " + OWN + " AND turn = ?";
+    public long watermark(String qualifier, long queue) throws SQLException {
+        String query = "SELECT MAX(token) FROM " + qualifier + "tallymq_turn WHERE " + OWN + " AND turn = ?";
         return sql.row(query, group, topic, WATERMARK + queue).number(0);
     }
 

@@ -28,12 +28,22 @@ public record Sql(Connection connection, boolean isPostgres) {
         }
     }
 
-    interface Step {
+    public interface Step {
         void run() throws SQLException;
     }
 
     public long clockMs() throws SQLException {
         return row("SELECT " + clock()).number(0);
+    }
+
+    /** Returns the database that a connection to MySQL has selected. It reads no table, and so takes no snapshot. */
+    public String selectedDatabase() throws SQLException {
+        return row("SELECT DATABASE()").text(0);
+    }
+
+    /** Returns the prefix for a MySQL database's tables. It is empty if possible, because proxies may refuse one. */
+    public String qualifierOf(String database) throws SQLException {
+        return selectedDatabase().equals(database) ? "" : "`" + database.replace("`", "``") + "`.";
     }
 
     /** Gives the transaction a mark that is lost when the transaction ends. */
