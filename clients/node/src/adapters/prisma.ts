@@ -1,8 +1,10 @@
+import { TallyError } from "../errors.js";
 import type { Adapter } from "./adapter.js";
 
 const LEVELS = { "read committed": "ReadCommitted", "read uncommitted": "ReadUncommitted" } as const;
 /** Prisma's defaults, 2 s for a connection and 5 s for a transaction, would fail a handler on a busy day. */
 const LIMITS = { maxWait: 30_000, timeout: 3_600_000 };
+const SKIPS_MAX = 8;
 
 interface Client<Tx> {
   $transaction(
@@ -16,7 +18,14 @@ export function prismaAdapter<Tx extends { $queryRawUnsafe(text: string, ...valu
   prisma: Client<Tx>,
 ): Adapter<Tx> {
   return {
-    query: async (tx, { text, values }) => tx.$queryRawUnsafe(text, ...values),
+    async query(tx, { text, values }) {
+      // Prisma batches the raw statements of one tick. If one fails, it skips the rest, and resolves them as undefined.
+      for (let skips = 0; skips < SKIPS_MAX; skips++) {
+        const rows = await tx.$queryRawUnsafe(text, ...values);
+        if (rows !== undefined) return rows;
+      }
+      throw new TallyError("Prisma has skipped a statement, because concurrent ones of its transaction have failed.");
+    },
     transaction: (work, isolation) =>
       prisma.$transaction(work, isolation ? { ...LIMITS, isolationLevel: LEVELS[isolation] } : LIMITS),
   };

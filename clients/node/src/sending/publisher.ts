@@ -1,9 +1,14 @@
 import type { Outgoing } from "../common/encoding.js";
 import { describe, type Problems } from "../common/problems.js";
 import { check } from "../common/settings.js";
-import { Anchor, NoTransaction } from "../tables/anchor.js";
+import { within } from "../common/time.js";
+import { type Anchor, NoTransaction } from "../tables/anchor.js";
 import type { Database } from "../tables/database.js";
 import { explain, isAborted, isConflict } from "../tables/failures.js";
+import { type Batch, Batches } from "./batches.js";
+
+/** After this wait, a publish on MySQL asks whether the one before it belongs to an earlier transaction. */
+const PATIENCE_MS = 1_000;
 
 /** Writes a message's row through the anchor. `derivedFrom` is empty outside a handler. */
 export type Write = (anchor: Anchor, message: Outgoing, derivedFrom: string, signal?: AbortSignal) => Promise<void>;
@@ -31,95 +36,105 @@ interface Publish {
   readonly signal: AbortSignal | undefined;
 }
 
-/** The publishes that one transaction has begun at once, as in a `Promise.all`. They share an anchor and an outcome. */
-interface Batch {
-  readonly publishes: Publish[];
-  readonly anchored: Promise<Anchor>;
-  readonly written: Promise<void>;
-  isGathering: boolean;
+interface Failure {
+  readonly error: unknown;
+  /** Whether the transaction cannot commit, so that the publishes of other batches need not call the broker. */
+  readonly isDoomed: boolean;
+}
+
+/** A publish in the queue of its transaction. */
+interface Queued {
+  readonly batch: Batch;
+  readonly outcome: Promise<Failure | undefined>;
 }
 
 /** Publishes through the application's transactions, and keeps one whose publish has failed from committing. */
 export class Publisher<Tx> {
   /** The running handlers by the keys of their transactions, which a savepoint or a proxy of `tx` shares. */
   readonly runs = new Map<string, HandlerRun>();
-  /** The last batch of each transaction that has one under way. */
-  readonly #last = new Map<Tx, Batch>();
+  readonly #batches: Batches<Tx>;
+  /** The last publish of each transaction that has one under way. */
+  readonly #last = new Map<string, Queued>();
 
   constructor(
-    private readonly database: Database<Tx>,
+    database: Database<Tx>,
     private readonly write: Write,
     private readonly problems: Problems,
-  ) {}
+  ) {
+    this.#batches = new Batches(database);
+  }
 
   /**
-   * Anchors a publish at once, because by its turn the application may have rolled back and gone on. The publishes of
-   * one transaction are written one after another, so that they keep their order.
+   * Runs its statements in the caller's async context, where a proxy finds the transaction. The publishes of one
+   * transaction are written one after another, so that they keep their order.
    *
    * @param encoding - throws for a bad message
    */
   async publish(tx: Tx, encoding: () => Outgoing, signal?: AbortSignal): Promise<void> {
     check(
-      typeof tx === "object" && tx !== null,
+      Object(tx) === tx,
       "The first argument of `publish` must be your transaction. To send without one, use `send`.",
     );
     // The payload is encoded now, because the caller may change it while the publish waits.
     const message = new Promise<Outgoing>((resolve) => resolve(encoding()));
     message.catch(() => {}); // It is awaited once there is a transaction to fail.
-    const last = this.#last.get(tx);
-    const batch = last?.isGathering ? last : this.#begin(tx, last);
-    batch.publishes.push({ message, signal });
+    let failure: Failure | undefined;
     try {
-      await batch.written;
-    } finally {
-      if (this.#last.get(tx) === batch) this.#last.delete(tx);
+      await this.#batches.join(tx, async (batch) => {
+        const queued = { batch, outcome: this.#writeAfter(this.#last.get(batch.key), batch, { message, signal }) };
+        this.#last.set(batch.key, queued);
+        failure = await queued.outcome;
+        if (this.#last.get(batch.key) === queued) this.#last.delete(batch.key);
+      });
+    } catch (cause) {
+      failure = await this.#fail(cause, signal);
     }
+    if (failure) throw failure.error;
   }
 
-  #begin(tx: Tx, previous: Batch | undefined): Batch {
-    const db = this.database.session(tx);
-    const set = () => Anchor.set(db);
-    // On MySQL, the release of one anchor's savepoint would also end that of the next.
-    const anchored = previous && !db.isPostgres ? previous.anchored.then(set, set) : set();
-    const publishes: Publish[] = [];
-    const written = this.#writeAll(publishes, anchored, previous?.written);
-    const batch = { publishes, anchored, written, isGathering: true };
-    void Promise.resolve().then(() => {
-      batch.isGathering = false;
-    });
-    this.#last.set(tx, batch);
-    return batch;
-  }
-
-  async #writeAll(publishes: readonly Publish[], anchored: Promise<Anchor>, previous?: Promise<void>): Promise<void> {
+  async #writeAfter(previous: Queued | undefined, batch: Batch, publish: Publish): Promise<Failure | undefined> {
+    const { signal } = publish;
     let anchor: Anchor | undefined;
     let run: HandlerRun | undefined;
     try {
-      anchor = await anchored;
-      anchor.holdFor(publishes.length);
+      anchor = await batch.anchored;
       run = this.runs.get(anchor.transactionKey);
-      await previous?.catch((error) => {
-        if (!isOvertaken(error)) throw error;
-      });
-      for (const { message: encoded, signal } of publishes) {
-        const message = await encoded;
-        signal?.throwIfAborted();
-        await this.write(anchor, message, run?.derive(message) ?? "", signal);
+      if (previous?.batch === batch) {
+        const failure = await previous.outcome;
+        if (failure) return failure;
+      } else if (previous) {
+        const failure = await outcomeOf(previous, anchor);
+        if (failure && (failure.isDoomed || run?.failure)) throw failure.error;
       }
+      const message = await publish.message;
+      signal?.throwIfAborted();
+      if (batch.countWrite()) anchor.endWithNextRow();
+      await this.write(anchor, message, run?.derive(message) ?? "", signal);
+      return undefined;
     } catch (cause) {
-      const isCancelled = publishes.some(({ signal }) => signal?.aborted && cause === signal.reason);
-      // An application's retry loop looks for the driver's own report of a conflict.
-      const error = isCancelled || isConflict(cause) ? cause : explain(cause);
-      if (run && !isOvertaken(error)) {
-        run.failure ??= { error };
-      } else {
-        // The caller may never see this error: some ORMs replace it with that of their ROLLBACK.
-        if (!isCancelled) this.problems.logRarely("error", "A publish has failed", describe(error));
-        await anchor?.doom();
-      }
-      throw error;
+      return this.#fail(cause, signal, anchor, run);
     }
   }
+
+  async #fail(cause: unknown, signal?: AbortSignal, anchor?: Anchor, run?: HandlerRun): Promise<Failure> {
+    const isCancelled = signal?.aborted && cause === signal.reason;
+    // An application's retry loop looks for the driver's own report of a conflict.
+    const error = isCancelled || isConflict(cause) ? cause : explain(cause);
+    if (run && !isOvertaken(error)) {
+      run.failure ??= { error };
+      return { error, isDoomed: false };
+    }
+    // The caller may never see this error: some ORMs replace it with that of their ROLLBACK.
+    if (!isCancelled) this.problems.logRarely("error", "A publish has failed", describe(error));
+    return { error, isDoomed: (await anchor?.doom()) ?? false };
+  }
+}
+
+/** Waits for a publish of another batch, unless a rollback has left it behind on MySQL's connection. */
+async function outcomeOf({ batch, outcome }: Queued, { db }: Anchor): Promise<Failure | undefined> {
+  if (db.isPostgres || (await within(PATIENCE_MS, Promise.all([outcome])))) return outcome;
+  const anchor = await within(PATIENCE_MS, batch.anchored).catch(() => undefined);
+  return (await anchor?.isSetIn(db)) ? outcome : undefined;
 }
 
 /** Returns whether the application's own failure has undone the publish, so that the work around it may go on. */

@@ -1,14 +1,11 @@
 import type { Outgoing } from "../common/encoding.js";
 import { TallyError } from "../errors.js";
-import { isMarkMissing } from "./failures.js";
-import { identityKey } from "./identity.js";
-import { deleteRows, insertFences } from "./markers.js";
-import { Fragment, randomId, type Session, sql } from "./sql.js";
+import { isSettingMissing } from "./failures.js";
+import { deleteRows } from "./markers.js";
+import { type Fragment, type Session, sql } from "./sql.js";
 
 /** On PostgreSQL, the ids of the transaction's anchors. One setting holds all, because a session never drops a name. */
-const ANCHORS = sql`current_setting('tallymq.anchors', true)`;
-/** On MySQL, the numbers in the names of the savepoints that this process is using. */
-const savepointNumbers = new Set<number>();
+export const ANCHORS = sql`current_setting('tallymq.anchors', true)`;
 
 /** A publish has no transaction, or a rollback has overtaken it. Either way, none of its work is left to commit. */
 export class NoTransaction extends TallyError {
@@ -34,38 +31,23 @@ export function transactionKey(db: Session): Fragment {
  * depends on something that this rollback undoes: a local setting on PostgreSQL, and a temporary fence row on MySQL.
  */
 export class Anchor {
-  #rowsLeft = 1;
+  #isLastRow = false;
 
-  private constructor(
+  constructor(
     readonly db: Session,
     readonly transactionKey: string,
     readonly identityKey: string,
     private readonly id: string,
   ) {}
 
-  /**
-   * Fails outside a transaction on MySQL. On PostgreSQL, the INSERT fails instead. After any other failure, the
-   * transaction cannot commit.
-   */
-  static async set(db: Session): Promise<Anchor> {
-    const id = randomId();
-    const keys = sql`SELECT ${transactionKey(db)} AS a, ${identityKey(db)} AS b`;
-    try {
-      if (!db.isPostgres) await insertAnchorRow(db, id);
-      const [transaction = "", identity = ""] = await db.row(
-        db.isPostgres ? sql`${keys}, ${setAnchors(sql`concat(${ANCHORS}, ${id}::text)`)} AS c` : keys,
-      );
-      return new Anchor(db, transaction, identity, id);
-    } catch (error) {
-      // MySQL undoes only the statement that has failed.
-      if (!db.isPostgres && !(error instanceof NoTransaction)) await doomWithoutAnchor(db);
-      throw error;
-    }
+  /** Makes the next INSERT remove the anchor. */
+  endWithNextRow(): void {
+    this.#isLastRow = true;
   }
 
-  /** Keeps the anchor until so many rows are inserted. */
-  holdFor(rows: number): void {
-    this.#rowsLeft = rows;
+  /** Returns whether the anchor is still set, in the transaction of the given session. */
+  isSetIn(db: Session): Promise<boolean> {
+    return db.exists(sql`SELECT 1 ${this.#condition()}`);
   }
 
   /** Fails if a check has fenced the id. */
@@ -88,33 +70,35 @@ export class Anchor {
     );
   }
 
-  /** Keeps the transaction from committing, unless a rollback has undone the anchor. It never throws. */
-  async doom(): Promise<void> {
+  /** Keeps the transaction from committing. Returns false if a rollback has undone the anchor. It never throws. */
+  async doom(): Promise<boolean> {
     const { db } = this;
+    if (!db.isPostgres && !(await this.isSetIn(db).catch(() => false))) return false;
     try {
       if (db.isPostgres) {
         // No such setting exists, and any error aborts PostgreSQL's transaction.
         await db.run(sql`SELECT current_setting('a publish of TallyMQ has failed') ${this.#condition()}`);
-      } else if (await db.exists(sql`SELECT 1 ${this.#condition()}`)) {
+      } else {
         // MySQL has no aborted state, and after a ROLLBACK the application's next statements would commit.
         await db.run(sql`KILL CONNECTION_ID()`);
       }
-    } catch {
-      // Both statements fail when they take effect.
+      return !db.isPostgres;
+    } catch (error) {
+      // Both statements fail when they take effect. But an ORM may also refuse those of a savepoint that has ended.
+      return !db.isPostgres || isSettingMissing(error);
     }
   }
 
   async #insert(into: Fragment, values: Fragment): Promise<void> {
     const { db, id } = this;
     const insert = sql`INSERT INTO ${into} SELECT ${values} ${this.#condition()}`;
-    const isLast = --this.#rowsLeft === 0;
     if (db.isPostgres) {
-      const result = isLast ? setAnchors(sql`replace(${ANCHORS}, ${id}::text, '')`) : sql`1`;
+      const result = this.#isLastRow ? setAnchors(sql`replace(${ANCHORS}, ${id}::text, '')`) : sql`1`;
       if (!(await db.exists(sql`${insert} RETURNING ${result}`))) throw new NoTransaction();
     } else {
       // If the anchor is gone, so is the application's work, and the message shares its fate.
       await db.run(insert);
-      if (isLast) await deleteRows(db, [id]);
+      if (this.#isLastRow) await deleteRows(db, [id]);
     }
   }
 
@@ -138,28 +122,8 @@ export async function doomWithoutAnchor(db: Session): Promise<void> {
   }
 }
 
-function setAnchors(ids: Fragment): Fragment {
+export function setAnchors(ids: Fragment): Fragment {
   return sql`set_config('tallymq.anchors', ${ids}, true)`;
-}
-
-async function insertAnchorRow(db: Session, id: string): Promise<void> {
-  // An overtaken publish must not find the savepoint of a later one. Random names would flood MySQL's statement digests.
-  let number = 0;
-  while (savepointNumbers.has(number)) number++;
-  savepointNumbers.add(number);
-  const savepoint = new Fragment([`SAVEPOINT tallymq_publish_${number}`]);
-  try {
-    await db.run(savepoint);
-    await insertFences(db, [id]);
-    // This succeeds only if one transaction has run all three statements, with no rollback between them.
-    await db.run(sql`RELEASE ${savepoint}`);
-  } catch (error) {
-    if (!isMarkMissing(error)) throw error;
-    await deleteRows(db, [id]);
-    throw new NoTransaction();
-  } finally {
-    savepointNumbers.delete(number);
-  }
 }
 
 /** Returns those of PostgreSQL's transaction ids whose transactions are still open. */

@@ -18,6 +18,7 @@ export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
 export const isAborted = matcher(/^25P02$/);
 /** A cursor or savepoint has ended with its transaction. */
 export const isMarkMissing = matcher(/^(34000|1305)$/);
+export const isSettingMissing = matcher(/^42704$/);
 const isTableMissing = matcher(/^(42P01|1146)$/);
 const isUnpreparable = matcher(/^1295$/);
 const isForbidden = matcher(/^(42501|1142|1143)$/);
