@@ -1,3 +1,5 @@
+import { TallyError } from "../errors.js";
+
 /** A statement of the client, in two forms. Its parameters are always strings. */
 export interface Statement {
   /** The SQL, with the database's own placeholders: `$1` or `?`. */
@@ -15,11 +17,25 @@ export interface Adapter<Tx> {
   /** Runs a statement in the transaction. For a statement with a result, it returns an object for each row. */
   query(tx: Tx, statement: Statement): Promise<unknown>;
   /**
-   * Opens a new transaction, runs the work, and commits. If the work throws, it rolls back and throws.
+   * Opens a new transaction, runs the work, and commits. If the work throws, it rolls back and throws. A handler may
+   * then still be running, so later statements through `tx` should fail.
    *
    * @param isolation - left out for a handler's transaction, which gets the application's default
    */
   transaction(work: (tx: Tx) => Promise<void>, isolation?: Isolation): Promise<unknown>;
   /** The most connections of the pool, if the driver tells. */
   readonly poolSize?: number | undefined;
+  /** A risk of this set-up, which the client logs at its start. */
+  readonly startWarning?: string | undefined;
+}
+
+/** Drivers also take a size as text, as it comes from an environment variable. For no number, they use their default. */
+export function poolSizeOf(setting: unknown): number | undefined {
+  const size = Number.parseInt(String(setting), 10);
+  return Number.isNaN(size) ? undefined : size;
+}
+
+/** The error of a statement that would otherwise commit by itself, or in the connection's next transaction. */
+export function lateStatement(): TallyError {
+  return new TallyError("The statement was not run, because its handler's transaction has already failed.");
 }

@@ -1,5 +1,6 @@
 import { check } from "../common/settings.js";
-import type { Adapter } from "./adapter.js";
+import { type Adapter, poolSizeOf } from "./adapter.js";
+import { type Borrowed, transact } from "./borrowed.js";
 
 interface PoolConnection {
   query(text: string, values?: string[]): Promise<[unknown, unknown]>;
@@ -19,21 +20,22 @@ export function mysql2Adapter<Connection extends PoolConnection>(pool: Pool<Conn
     "`mysql2Adapter` needs a pool of `mysql2/promise`, not a single connection or a pool with callbacks.",
   );
   return {
-    poolSize: pool.pool?.config.connectionLimit,
+    poolSize: poolSizeOf(pool.pool?.config.connectionLimit),
     query: async (connection, { text, values }) => (await connection.query(text, values))[0],
-    async transaction(work, isolation) {
-      const connection = await pool.getConnection();
-      try {
-        if (isolation) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolation}`);
-        await connection.query("BEGIN");
-        await work(connection);
-        await connection.query("COMMIT");
-      } catch (error) {
-        // Closing rolls back. After a ROLLBACK, a late statement of the failed work would commit by itself.
-        connection.destroy();
-        throw error;
-      }
-      connection.release();
+    transaction: async (work, isolation) => transact(await borrow(pool), work, isolation),
+  };
+}
+
+async function borrow<Connection extends PoolConnection>(pool: Pool<Connection>): Promise<Borrowed<Connection>> {
+  const connection = await pool.getConnection();
+  return {
+    connection,
+    unguardedMembers: ["prepare", "connection"],
+    async begin(isolation) {
+      if (isolation) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolation}`);
+      await connection.query("BEGIN");
     },
+    release: () => connection.release(),
+    destroy: () => connection.destroy(),
   };
 }

@@ -1,5 +1,6 @@
 import { check } from "../common/settings.js";
-import type { Adapter } from "./adapter.js";
+import { type Adapter, poolSizeOf } from "./adapter.js";
+import { type Borrowed, transact } from "./borrowed.js";
 
 interface PoolClient {
   query(text: string, values?: string[]): Promise<{ rows: unknown[] }>;
@@ -19,24 +20,25 @@ interface Pool<Client> {
 export function pgAdapter<Client extends PoolClient>(pool: Pool<Client>): Adapter<Client> {
   check("totalCount" in pool, "`pgAdapter` needs a pool, not a single connection.");
   return {
-    poolSize: pool.options?.max,
+    poolSize: poolSizeOf(pool.options?.max),
     query: async (client, { text, values }) => (await client.query(text, values)).rows,
-    async transaction(work, isolation) {
-      const client = await pool.connect();
-      // A lost connection fails the next statement. Without a listener, it would also end the process.
-      const ignore = () => {};
-      client.on("error", ignore);
-      try {
-        await client.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : "BEGIN");
-        await work(client);
-        await client.query("COMMIT");
-      } catch (error) {
-        // Closing rolls back. After a ROLLBACK, a late statement of the failed work would commit by itself.
-        client.release(true);
-        throw error;
-      }
+    transaction: async (work, isolation) => transact(await borrowFromPg(pool), work, isolation),
+  };
+}
+
+export async function borrowFromPg<Client extends PoolClient>(pool: Pool<Client>): Promise<Borrowed<Client>> {
+  const client = await pool.connect();
+  // A lost connection fails the next statement. Without a listener, it would also end the process.
+  const ignore = () => {};
+  client.on("error", ignore);
+  return {
+    connection: client,
+    unguardedMembers: [],
+    begin: (isolation) => client.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : "BEGIN"),
+    release() {
       client.off("error", ignore);
       client.release();
     },
+    destroy: () => client.release(true),
   };
 }

@@ -1,4 +1,6 @@
-import type { Adapter, Isolation } from "./adapter.js";
+import { check, refuseUnknown } from "../common/settings.js";
+import { type Adapter, type Isolation, poolSizeOf } from "./adapter.js";
+import { guardContext, guardRunner, runnerOf } from "./typeorm-guard.js";
 
 const LEVELS = { "read committed": "READ COMMITTED", "read uncommitted": "READ UNCOMMITTED" } as const;
 
@@ -9,19 +11,40 @@ interface DataSource<Manager> {
   transaction(isolation: Uppercase<Isolation>, work: (manager: Manager) => Promise<void>): Promise<unknown>;
 }
 
+interface Options {
+  /** The function of `typeorm-transactional`. It opens a handler's transaction, so that `@Transactional()` joins it. */
+  runInTransaction?: (work: () => Promise<void>) => Promise<unknown>;
+}
+
 /** Adapts a `DataSource` of TypeORM. A transaction is an `EntityManager`, as in `dataSource.transaction`'s callback. */
 export function typeormAdapter<Manager extends { query(text: string, values: string[]): Promise<unknown> }>(
   dataSource: DataSource<Manager>,
+  options: Options = {},
 ): Adapter<Manager> {
+  refuseUnknown(options, ["runInTransaction"]);
+  const { runInTransaction } = options;
   const { extra, poolSize } = dataSource.options;
   return {
-    poolSize: extra?.max ?? extra?.connectionLimit ?? poolSize,
+    poolSize: poolSizeOf(extra?.max ?? extra?.connectionLimit ?? poolSize),
     async query(manager, { text, values }) {
       // For UPDATE and DELETE on PostgreSQL, TypeORM returns the rows and their count.
       const result = await manager.query(text, values);
       return Array.isArray(result) && Array.isArray(result[0]) ? result[0] : result;
     },
-    transaction: (work, isolation) =>
-      isolation ? dataSource.transaction(LEVELS[isolation], work) : dataSource.transaction(work),
+    transaction(work, isolation) {
+      if (isolation) return dataSource.transaction(LEVELS[isolation], work);
+      if (!runInTransaction) {
+        return dataSource.transaction((manager) => guardRunner(runnerOf(manager), () => work(manager)));
+      }
+      return runInTransaction(async () => {
+        const { manager } = dataSource;
+        const runner = runnerOf(manager);
+        check(
+          runner !== undefined,
+          "`runInTransaction` has opened no transaction on this data source. Pass it to `addTransactionalDataSource`.",
+        );
+        await guardRunner(runner, () => guardContext(() => work(manager)));
+      });
+    },
   };
 }

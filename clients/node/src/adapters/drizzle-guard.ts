@@ -1,0 +1,89 @@
+// Drizzle's transaction keeps its connection after the ROLLBACK, so a late statement would commit by itself, or with the
+// connection's next user. Proxies of the transaction and its query builders refuse such a statement.
+import { lateStatement } from "./adapter.js";
+
+/** A query builder has one of these methods, at each of its stages. */
+const BUILDER_METHODS = ["execute", "values", "set", "from", "select"];
+/** The methods that make a query builder run its statement. */
+const RUNNING_METHODS: unknown[] = ["execute", "all"];
+const PROMISE_METHODS = ["then", "catch", "finally"] as const;
+
+type Work<Tx> = (tx: Tx) => Promise<unknown>;
+/** Calls Drizzle's `transaction` with the work. */
+type Open<Tx> = (work: Work<Tx>) => Promise<unknown>;
+type Method = (...parameters: unknown[]) => unknown;
+
+/** Guards one transaction with its savepoints. */
+export class DrizzleGuard<Tx extends object> {
+  #hasFailed = false;
+
+  async run(open: Open<Tx>, work: Work<Tx>): Promise<unknown> {
+    try {
+      return await this.#runScope(open, work, true);
+    } catch (error) {
+      // Postgres.js 3 reports a lost connection here, and then reconnects under the work, which is still running.
+      this.#hasFailed = true;
+      throw error;
+    }
+  }
+
+  /** Runs the transaction, or one of its savepoints. */
+  #runScope(open: Open<Tx>, work: Work<Tx>, isOutermost: boolean): Promise<unknown> {
+    if (this.#hasFailed) return Promise.reject(lateStatement());
+    const runGuarded = async (tx: Tx) => work(this.#guardTransaction(tx));
+    return new Promise((resolve, reject) => {
+      open(async (tx) => {
+        const [outcome] = await Promise.allSettled([runGuarded(tx)]);
+        if (this.#hasFailed) {
+          reject(lateStatement());
+          // Any answer would make Drizzle commit or roll back on a connection that has passed to somebody else.
+          return new Promise(() => {});
+        }
+        if (outcome.status === "fulfilled") return outcome.value;
+        if (isOutermost) this.#hasFailed = true;
+        throw outcome.reason;
+      }).then(resolve, reject);
+    });
+  }
+
+  #guardTransaction(tx: Tx): Tx {
+    return intercept(tx, (name, method, parameters) => {
+      // On MySQL, this method runs its statement at once.
+      if (name === "execute" && this.#hasFailed) return Promise.reject(lateStatement());
+      if (name !== "transaction") return this.#guardBuilder(method(...parameters));
+      const [work, ...rest] = parameters;
+      return this.#runScope(async (nested) => method(nested, ...rest), work as Work<Tx>, false);
+    });
+  }
+
+  /** A builder is lazy, so one that was made before the failure may run after it. */
+  #guardBuilder(builder: unknown): unknown {
+    if (!isBuilder(builder)) return builder;
+    return intercept(builder, (name, method, parameters) => {
+      if (this.#hasFailed) {
+        if (RUNNING_METHODS.includes(name)) return Promise.reject(lateStatement());
+        const awaiting = PROMISE_METHODS.find((each) => each === name);
+        if (awaiting) return Reflect.apply(Promise.prototype[awaiting], Promise.reject(lateStatement()), parameters);
+      }
+      return this.#guardBuilder(method(...parameters));
+    });
+  }
+}
+
+function isBuilder(value: unknown): value is object {
+  if (typeof value !== "object" || value === null || value instanceof Promise || Symbol.iterator in value) return false;
+  return BUILDER_METHODS.some((name) => name in value && typeof Reflect.get(value, name) === "function");
+}
+
+function intercept<T extends object>(
+  target: T,
+  call: (name: PropertyKey, method: Method, parameters: unknown[]) => unknown,
+): T {
+  return new Proxy(target, {
+    get(_, name) {
+      const member = Reflect.get(target, name);
+      if (typeof member !== "function" || name === "constructor") return member;
+      return (...parameters: unknown[]) => call(name, member.bind(target), parameters);
+    },
+  });
+}
