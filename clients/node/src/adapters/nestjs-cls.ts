@@ -1,0 +1,28 @@
+import type { Adapter } from "./adapter.js";
+import { guardRunner, runnerOf } from "./typeorm-guard.js";
+
+/** The `TransactionHost` of `@nestjs-cls/transactional`. */
+export interface TransactionHost {
+  readonly tx: unknown;
+  withTransaction(work: () => Promise<void>): Promise<unknown>;
+  withoutTransaction(work: () => Promise<unknown>): Promise<unknown>;
+}
+
+/** Lets the host open each handler's transaction, so that `@Transactional()` joins it. */
+export function joinHost<Tx>(adapter: Adapter<Tx>, host: TransactionHost): Adapter<Tx> {
+  async function run(work: (tx: Tx) => Promise<void>): Promise<void> {
+    const tx = host.tx as Tx;
+    // At the end, the host puts the pool into the context that opened the transaction, and a late write would commit.
+    // A context that has only joined keeps the ended transaction.
+    await host.withTransaction(() => guardRunner(runnerOf(tx), () => work(tx)));
+  }
+  return {
+    poolSize: adapter.poolSize,
+    query: (tx, statement) => adapter.query(tx, statement),
+    transaction(work, isolation) {
+      if (isolation) return adapter.transaction(work, isolation);
+      // The handler must not join a transaction of the code that has registered it.
+      return host.withoutTransaction(() => host.withTransaction(() => run(work)));
+    },
+  };
+}
