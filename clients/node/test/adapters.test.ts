@@ -1,12 +1,28 @@
 // What must hold with each driver and ORM.
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { describe, test } from "node:test";
+import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
-import { drizzleAdapter, mysql2Adapter, pgAdapter, Reject, Tally } from "tallymq";
-import { STACKS } from "./stacks.js";
+import { drizzleAdapter, mysql2Adapter, pgAdapter, Reject, RetryLater, Tally } from "tallymq";
+import { open, STACKS, VARIANTS } from "./stacks.js";
 import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 const fail = () => Promise.reject(new Error("out of stock"));
+
+/** Finds the caller's transaction at each use, as `@InjectTransaction()` does. */
+function proxyOf(current: AsyncLocalStorage<object>): object {
+  return new Proxy(
+    {},
+    {
+      get(_, name) {
+        const tx = current.getStore() as object;
+        const member = Reflect.get(tx, name);
+        return typeof member === "function" ? member.bind(tx) : member;
+      },
+    },
+  );
+}
 
 test("a single connection is refused", async (t) => {
   const { sql } = await import("drizzle-orm");
@@ -45,6 +61,48 @@ for (const stack of STACKS) {
       assert.deepEqual(await service.received(), ["a", "b", "c"]);
       assert.deepEqual(await service.rows(), ["a", "b", "c"]);
       assert.deepEqual(service.logs, []);
+    });
+
+    test("callers that share a proxy and wake in one tick publish in their own transactions", async (t) => {
+      const service = await Service.start(t, stack);
+      const current = new AsyncLocalStorage<object>();
+      const proxy = proxyOf(current);
+      const callers = ["declined", "a", "bad", "b"];
+      const [allWaiting, wake] = latch();
+      let waiting = 0;
+      const serve = async (caller: string) => {
+        await service.write(proxy, caller);
+        if (++waiting === callers.length) wake();
+        await allWaiting;
+        if (caller === "bad") return assert.rejects(service.tally.publish(proxy, service.name, 1n));
+        await Promise.all([service.publish(proxy, `${caller}1`), service.publish(proxy, `${caller}2`)]);
+        if (caller === "declined") await fail();
+      };
+      await Promise.allSettled(
+        callers.map((caller) => service.transaction((tx) => current.run(tx as object, serve, caller))),
+      );
+      assert.deepEqual(await service.rows(), ["a", "b"]);
+      const byCaller = (await service.received()).sort((one, other) => one.charCodeAt(0) - other.charCodeAt(0));
+      assert.deepEqual(byCaller, ["a1", "a2", "b1", "b2"]);
+    });
+
+    test("overlapping publishes keep the order of their calls", async (t) => {
+      const service = await Service.start(t, stack, { mode: "test" });
+      const labels = Array.from({ length: 30 }, (_, index) => `${index}`);
+      await service.transaction(async (tx) => {
+        const publishes: Promise<void>[] = [];
+        for (const [index, label] of labels.entries()) {
+          publishes.push(service.publish(tx, label));
+          if (index % 3 === 2) await setImmediate();
+          if (index % 5 === 4) await service.sql("SELECT 1", tx);
+        }
+        await Promise.all(publishes);
+      });
+      const published = await service.tally.testing().published();
+      assert.deepEqual(
+        published.map(({ payload }) => payload),
+        labels,
+      );
     });
 
     test("a pool is refused, and a caught failure of a publish commits nothing", async (t) => {
@@ -113,7 +171,7 @@ for (const stack of STACKS) {
         }
       };
       await service.transaction((tx) => overtake(tx, "sender"));
-      if (!service.stack.nest) return assert.deepEqual(await service.received(), wanted);
+      if (stack !== "drizzle") return assert.deepEqual(await service.received(), wanted);
       // One stack is enough to show that a handler goes on too.
       const attempts: number[] = [];
       const received: string[] = [];
@@ -189,7 +247,7 @@ for (const stack of STACKS) {
   });
 }
 
-for (const stack of ["drizzle", "typeorm"]) {
+for (const stack of ["drizzle", "knex", "sequelize", "typeorm"]) {
   test(`a dead letter's log has no values of a statement of ${stack}`, async (t) => {
     const service = await Service.start(t, stack);
     const strings = ["SELECT missing, ", ""];
@@ -205,5 +263,134 @@ for (const stack of ["drizzle", "typeorm"]) {
     const logged = inspect([service.logs, service.logged], { depth: null });
     assert.match(logged, /Reject: bad.*column.*missing/s);
     assert.doesNotMatch(logged, /top secret/);
+  });
+}
+
+for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
+  test(`${stack} refuses the writes of a handler that outlives its transaction`, async (t) => {
+    const service = await Service.create(t, stack, {}, 1);
+    const [resumed, resume] = latch();
+    const branches: Promise<void>[] = [];
+    const keepWriting = async (tx: unknown) => {
+      for (let count = 0; count < 20; count++) await service.write(tx, "during the rollback");
+    };
+    for (const isNested of service.stack.nest ? [false, true] : [false]) {
+      const [begun, begin] = latch();
+      const outlive = async (tx: unknown) => {
+        branches.push(assert.rejects(keepWriting(tx)), assert.rejects(keepWriting(tx)));
+        begin();
+        await resumed;
+        await service.write(tx, "in the next transaction");
+      };
+      const timedOut = service.transaction(async (tx) => {
+        await service.write(tx, "before");
+        branches.push(assert.rejects(isNested ? service.savepoint(tx, outlive) : outlive(tx)));
+        await begun;
+        await fail();
+      });
+      await assert.rejects(timedOut, /out of stock/);
+    }
+    await service.transaction(async (tx) => {
+      resume();
+      await Promise.all(branches);
+      await service.write(tx, "next");
+    });
+    assert.deepEqual(await service.rows(), ["next"]);
+  });
+
+  test(`${stack} refuses a write after its connection was lost and replaced`, async (t) => {
+    const service = await Service.create(t, stack, {}, 2);
+    const [ended, end] = latch();
+    const lost = service.transaction(async (tx) => {
+      const id = await connectionId(service, tx);
+      await service.sql(IS_POSTGRES ? `SELECT pg_terminate_backend(${id}, 60000)` : `KILL ${id}`);
+      await Promise.allSettled([service.rows(), service.rows(), service.rows()]);
+      await service.write(tx, "late").finally(end);
+    });
+    await assert.rejects(lost);
+    await ended;
+    assert.deepEqual(await service.rows(), []);
+  });
+}
+
+async function connectionId(service: Service, tx: unknown): Promise<string> {
+  const [row] = await service.sql(`SELECT ${IS_POSTGRES ? "pg_backend_pid()" : "CONNECTION_ID()"} AS id`, tx);
+  return String(row?.id);
+}
+
+for (const stack of ["driver", "drizzle"]) {
+  test(`RetryLater costs ${stack} no connection`, async (t) => {
+    const service = await Service.start(t, stack, {}, 1);
+    const ids = new Set<string>();
+    await service.tally.send(service.topic, "a", { key: "k" });
+    await service.received(async ({ attempt }, tx) => {
+      ids.add(await connectionId(service, tx));
+      if (attempt === 1) throw new RetryLater("not yet", 0);
+    });
+    assert.equal(ids.size, 1);
+  });
+}
+
+test("a failed transaction does not wait for its blocked statement, which never commits", async (t) => {
+  const service = await Service.create(t);
+  const rename = (tx: unknown, label: string) => service.sql(`UPDATE ${service.name} SET label = '${label}'`, tx);
+  await service.write(service.stack.pool, "first");
+  await service.transaction(async (blocker) => {
+    await rename(blocker, "blocker");
+    await assert.rejects(
+      service.transaction((tx) => Promise.all([rename(tx, "late"), fail()])),
+      /out of stock/,
+    );
+  });
+  assert.deepEqual(await service.sql(`SELECT label FROM ${service.name} FOR UPDATE`), [{ label: "blocker" }]);
+});
+
+test("a pool's size may be text", async () => {
+  for (const name of IS_POSTGRES ? ["driver", "drizzle", "typeorm"] : ["driver", "typeorm"]) {
+    const stack = await open(name, DATABASE_URL, "20" as never);
+    await stack.close();
+    assert.equal(stack.adapter.poolSize, 20);
+  }
+});
+
+test("concurrent publishes may use two objects of one transaction", async (t) => {
+  const service = await Service.start(t);
+  await service.transaction((tx) =>
+    Promise.all([service.publish(tx, "a"), service.publish(new Proxy(tx as object, {}), "b")]),
+  );
+  assert.deepEqual(await service.received(), ["a", "b"]);
+});
+
+if (IS_POSTGRES) {
+  test("Drizzle's builders work in a handler, and fail after it has failed", async (t) => {
+    const service = await Service.create(t);
+    const { inArray, sql } = await import("drizzle-orm");
+    const { pgTable, text, union } = await import("drizzle-orm/pg-core");
+    const labels = pgTable(service.name, { label: text() });
+    const db = (await import("drizzle-orm/node-postgres")).drizzle(DATABASE_URL, { schema: { labels } });
+    t.after(() => db.$client.end());
+    let late: (() => PromiseLike<unknown>)[] = [];
+    const failed = drizzleAdapter(db, sql).transaction(async (tx) => {
+      const rows = await tx.transaction((nested) => nested.insert(labels).values({ label: "a" }).returning());
+      const all = () => tx.select().from(labels);
+      const named = tx.$with("named").as(all());
+      assert.deepEqual(rows, [{ label: "a" }]);
+      assert.deepEqual(await tx.query.labels.findMany(), rows);
+      assert.deepEqual(await union(all(), all()), rows);
+      assert.deepEqual(await tx.select().from(all().as("nested")), rows);
+      assert.deepEqual(await tx.with(named).select().from(named).where(inArray(named.label, all())), rows);
+      const built = tx.insert(labels).values(rows);
+      const prepared = built.prepare("late");
+      late = [
+        () => built,
+        () => prepared.execute(),
+        () => tx.update(labels).set({ label: "b" }).execute(),
+        () => tx.with(named).delete(labels),
+        () => tx.transaction(fail),
+      ];
+      await fail();
+    });
+    await assert.rejects(failed, /out of stock/);
+    for (const write of late) await assert.rejects(async () => write(), /has already failed/);
   });
 }

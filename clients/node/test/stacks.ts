@@ -2,14 +2,18 @@
 import {
   type Adapter,
   drizzleAdapter,
+  knexAdapter,
   kyselyAdapter,
   mysql2Adapter,
   pgAdapter,
   prismaAdapter,
+  sequelizeAdapter,
   typeormAdapter,
 } from "tallymq";
 
-export const STACKS = ["driver", "drizzle", "kysely", "prisma", "typeorm"] as const;
+export const STACKS = ["driver", "drizzle", "knex", "kysely", "prisma", "sequelize", "typeorm"] as const;
+/** Further set-ups on PostgreSQL, each with a fault that its adapter must cover. */
+export const VARIANTS = ["drizzleWithoutOnClient", "postgresJs3", "oldKysely"] as const;
 
 /** `Tx` is hidden, so that one test serves all. */
 export interface Stack {
@@ -23,7 +27,8 @@ export interface Stack {
 
 /** Takes a URL that begins with `postgresql:` or `mysql:`. */
 export function open(name: string, url: string, poolSize = 10): Promise<Stack> {
-  const opener = { driver, drizzle, kysely, prisma, typeorm }[name];
+  const variants = { drizzleWithoutOnClient, postgresJs3, oldKysely };
+  const opener = { driver, drizzle, knex, kysely, prisma, sequelize, typeorm, ...variants }[name];
   if (!opener) throw new Error(`There is no stack ${name}.`);
   return opener(url, poolSize);
 }
@@ -37,6 +42,8 @@ export async function run(stack: Stack, tx: unknown, text: string): Promise<Reco
 function stackOf<Tx>(adapter: Adapter<Tx>, pool: unknown, close: () => Promise<unknown>): Stack {
   return { adapter, pool, close };
 }
+
+const nest: Stack["nest"] = (tx, work) => (tx as { transaction(run: typeof work): Promise<unknown> }).transaction(work);
 
 const isPostgres = (url: string) => url.startsWith("postgresql:");
 
@@ -61,16 +68,50 @@ async function driver(url: string, size: number): Promise<Stack> {
 
 async function drizzle(url: string, size: number): Promise<Stack> {
   const { sql } = await import("drizzle-orm");
-  const nest: Stack["nest"] = (tx, work) =>
-    (tx as { transaction(run: typeof work): Promise<unknown> }).transaction(work);
   if (isPostgres(url)) {
     const pool = await pgPool(url, size);
-    const db = (await import("drizzle-orm/node-postgres")).drizzle(pool);
-    return { ...stackOf(drizzleAdapter(db, sql), db, () => pool.end()), nest };
+    const { drizzle } = await import("drizzle-orm/node-postgres");
+    const db = drizzle(pool);
+    const adapter = drizzleAdapter(db, sql, { onClient: (client) => drizzle(client) });
+    return { ...stackOf(adapter, db, () => pool.end()), nest };
   }
   const pool = await mysqlPool(url, size);
   const db = (await import("drizzle-orm/mysql2")).drizzle(pool);
   return { ...stackOf(drizzleAdapter(db, sql), db, () => pool.end()), nest };
+}
+
+async function drizzleWithoutOnClient(url: string, size: number): Promise<Stack> {
+  const { sql } = await import("drizzle-orm");
+  const db = (await import("drizzle-orm/node-postgres")).drizzle(await pgPool(url, size));
+  return { ...stackOf(drizzleAdapter(db, sql), db, () => db.$client.end()), nest };
+}
+
+async function postgresJs3(url: string, max: number): Promise<Stack> {
+  const { sql } = await import("drizzle-orm");
+  const db = (await import("drizzle-orm/postgres-js")).drizzle({
+    connection: { url, max, prepare: false, backoff: () => 0 },
+  });
+  return { ...stackOf(drizzleAdapter(db, sql), db, () => db.$client.end({ timeout: 0 })), nest };
+}
+
+async function knex(connection: string, max: number): Promise<Stack> {
+  const client = isPostgres(connection) ? "pg" : "mysql2";
+  const db = (await import("knex")).default({ client, connection, pool: { min: 0, max } });
+  return { ...stackOf(knexAdapter(db), db, () => db.destroy()), nest };
+}
+
+async function sequelize(url: string, max: number): Promise<Stack> {
+  const db = new (await import("sequelize")).Sequelize(url, { pool: { max }, logging: false });
+  return {
+    ...stackOf(sequelizeAdapter(db), db, () => db.close()),
+    nest: (tx, work) => db.transaction({ transaction: tx as never }, work),
+  };
+}
+
+async function oldKysely(url: string, size: number): Promise<Stack> {
+  const { Kysely, PostgresDialect, sql } = await import("kysely-0.27");
+  const db = new Kysely({ dialect: new PostgresDialect({ pool: await pgPool(url, size) }) });
+  return stackOf(kyselyAdapter(db, sql), db, () => db.destroy());
 }
 
 async function kysely(url: string, size: number): Promise<Stack> {
@@ -106,5 +147,5 @@ async function prisma(url: string, size: number): Promise<Stack> {
 async function typeorm(url: string, poolSize: number): Promise<Stack> {
   const { DataSource } = await import("typeorm");
   const source = await new DataSource({ type: isPostgres(url) ? "postgres" : "mysql", url, poolSize }).initialize();
-  return stackOf(typeormAdapter(source), source.manager, () => source.destroy());
+  return { ...stackOf(typeormAdapter(source), source.manager, () => source.destroy()), nest };
 }

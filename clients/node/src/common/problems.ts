@@ -4,14 +4,14 @@ import { now } from "./time.js";
 const REPEAT_AFTER_MS = 60_000;
 const CAUSES_MAX = 8;
 
-/** Returns an error and the errors that it wraps. Drizzle, TypeORM and Prisma each have their own field for that. */
+/** Returns an error and the errors that it wraps. Each ORM has its own field for that. */
 export function causesOf(error: unknown): Record<string, unknown>[] {
   const causes: Record<string, unknown>[] = [];
   let next = error;
   while (typeof next === "object" && next !== null && causes.length < CAUSES_MAX) {
     const cause = next as Record<string, unknown>;
     causes.push(cause);
-    next = cause.cause ?? cause.driverError ?? cause.driverAdapterError ?? cause.meta;
+    next = cause.cause ?? cause.driverError ?? cause.driverAdapterError ?? cause.original ?? cause.meta;
   }
   return causes;
 }
@@ -21,12 +21,20 @@ function unwrappedCausesOf(error: unknown): Record<string, unknown>[] {
   return causesOf(error).filter((each) => !("params" in each && each.cause));
 }
 
+/** On MySQL, Knex puts the statement and its values before the driver's message. */
+function messageOf({ message, sql, sqlMessage }: Record<string, unknown>): unknown {
+  return (sql && sqlMessage) || message;
+}
+
 /** Returns the error itself, or a copy for the log if Drizzle, TypeORM or mysql2 has attached a statement's values. */
 export function withoutParameters(error: unknown): unknown {
   if (!causesOf(error).some((each) => "params" in each || "parameters" in each || "sql" in each)) return error;
   let copy: Error | undefined;
-  for (const { name, message, stack, code } of unwrappedCausesOf(error).reverse()) {
-    copy = Object.assign(new Error(String(message), copy && { cause: copy }), { name, stack, code });
+  for (const cause of unwrappedCausesOf(error).reverse()) {
+    const { name, code } = cause;
+    const message = String(messageOf(cause));
+    const stack = cause.stack && String(cause.stack).replace(String(cause.message), () => message);
+    copy = Object.assign(new Error(message, copy && { cause: copy }), { name, stack, code });
   }
   return copy;
 }
@@ -34,7 +42,7 @@ export function withoutParameters(error: unknown): unknown {
 /** Returns one line about an error. */
 export function describe(error: unknown): string {
   const [cause] = unwrappedCausesOf(error);
-  const text = cause ? cause.message || cause.code || cause.name || "an object that is no Error" : error;
+  const text = cause ? messageOf(cause) || cause.code || cause.name || "an object that is no Error" : error;
   return String(text).replace(/\s+/g, " ").trim();
 }
 

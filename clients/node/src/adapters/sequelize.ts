@@ -1,0 +1,60 @@
+import { type Adapter, lateStatement, poolSizeOf } from "./adapter.js";
+
+interface Sequelize<Transaction> {
+  transaction(options: object, work: (transaction: Transaction) => Promise<void>): Promise<unknown>;
+  /** TypeScript infers `Transaction` only if all of Sequelize's overloads are here. */
+  transaction(work: never): Promise<unknown>;
+  transaction(): Promise<Transaction>;
+  query(text: string, options: object): Promise<unknown>;
+  addHook(event: "beforeQuery", hook: (options: { transaction?: unknown }) => void): unknown;
+  readonly config: { readonly pool?: { readonly max?: number } };
+}
+
+/** The transaction of a savepoint has a parent. */
+interface Nested {
+  readonly parent?: Nested;
+}
+
+const DEFAULT_POOL_SIZE = 5;
+
+/** Adapts Sequelize 6. A transaction is the argument of `sequelize.transaction`'s callback, or its result. */
+export function sequelizeAdapter<Transaction extends object>(sequelize: Sequelize<Transaction>): Adapter<Transaction> {
+  const failed = new WeakSet<object>();
+  const rolledBack = new WeakSet<object>();
+  // Sequelize refuses the statements of a transaction that has ended, but not those of its open savepoints.
+  sequelize.addHook("beforeQuery", ({ transaction }) => {
+    // A savepoint sends its own rollback through its parent, and that would abort the connection's next transaction.
+    if (rolledBack.has(transaction as object)) throw lateStatement();
+    for (let outer = (transaction as Nested | undefined)?.parent; outer; outer = outer.parent) {
+      if (failed.has(outer)) throw lateStatement();
+    }
+  });
+  return {
+    poolSize: poolSizeOf(sequelize.config.pool?.max) ?? DEFAULT_POOL_SIZE,
+    async query(tx, { text, values }) {
+      // For anything but a transaction, the statement runs on the pool, and `publish` names the mistake.
+      const transaction = Reflect.get(tx, "afterCommit") ? tx : null;
+      // MySQL would keep a prepared statement for each text with `bind`.
+      const parameters = values.length > 0 && { [text.includes("$1") ? "bind" : "replacements"]: values };
+      const [rows] = (await sequelize.query(text, { transaction, raw: true, ...parameters })) as unknown[];
+      return rows;
+    },
+    async transaction(work, isolation) {
+      let failing: Transaction | undefined;
+      const run = async (transaction: Transaction) => {
+        try {
+          await work(transaction);
+        } catch (error) {
+          failing = transaction;
+          failed.add(transaction);
+          throw error;
+        }
+      };
+      try {
+        await sequelize.transaction(isolation ? { isolationLevel: isolation.toUpperCase() } : {}, run);
+      } finally {
+        if (failing) rolledBack.add(failing);
+      }
+    },
+  };
+}
