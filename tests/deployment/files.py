@@ -12,6 +12,8 @@ import yaml
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "packaging/helm/tallymq"
 DOCKERFILE = ROOT / "packaging/docker/Dockerfile"
+ALL_VALUES = ("--values", ROOT / "tests/deployment/all_values.yaml")
+POD_VALUES = ("--values", ROOT / "tests/deployment/pod_values.yaml")
 NAMESPACE = "mq"
 TIMEOUT_S = 180
 

@@ -9,6 +9,8 @@ import ssl
 
 from tests.deployment.files import NAMESPACE, image_environment, output_of, render_chart
 
+UPGRADE_FLAGS = ("--reuse-values", "--wait", "--no-hooks")
+
 
 class Kubernetes:
     """One namespace with one release."""
@@ -26,9 +28,10 @@ class Kubernetes:
         for line in lines:
             match shlex.split(line):
                 case ["helm", "install" | "upgrade", "tallymq", "packaging/helm/tallymq", *options]:
-                    self.helm_options += [each for each in options if each not in ("--reuse-values", "--wait")]
+                    self.helm_options += [each for each in options if each not in UPGRADE_FLAGS]
                     self.objects = render_chart(*self.helm_options)
-                    if line.startswith("helm upgrade") and ("Job", "tallymq-check") in self.objects:
+                    has_hook = ("Job", "tallymq-check") in self.objects and "--no-hooks" not in options
+                    if line.startswith("helm upgrade") and has_hook:
                         output_of(self.check_upgrade())
                     if "--wait" in options:
                         self._reconcile()

@@ -16,6 +16,7 @@ from tests.support.waiting import wait_for
 ENTRYPOINT = json.loads(image_stage()["ENTRYPOINT"])
 HEALTH_CHECK = json.loads(image_stage()["HEALTHCHECK"].partition(" CMD ")[2])
 CURL = "curl --silent --show-error --fail"
+UPGRADE = "helm upgrade tallymq packaging/helm/tallymq --reuse-values"
 
 
 def wait_until_healthy(container):
@@ -186,6 +187,52 @@ def chart_membership(engine):
     follow("Changing settings or the version", 4)
     follow("Removing a node", 3)
     assert "first-order" in engine.operator.shell("tallymq message tail orders")
+
+
+def chart_scaled_down_by_mistake(engine):
+    cluster = Kubernetes(engine)
+    cluster.follow(line.replace(",gateways.replicas=2", "") for line in runbook("kubernetes", "Installing"))
+    cluster.follow(runbook("kubernetes", "Turning on authorization"))
+    # The hook must find the members without a credential.
+    del cluster.secrets["tallymq-check"]
+    adding = runbook("kubernetes", "Adding a node")
+    for lines in (adding, [line.replace("=4", "=5").replace("tallymq-3", "tallymq-4") for line in adding]):
+        cluster.follow(lines)
+        wait_for_operations(engine)
+    engine.operator.shell("tallymq shard add --total 16 --yes")
+    cluster.follow([f"{UPGRADE} --set nodes.replicas=3 --no-hooks"])
+    assert "without a pod: tallymq-3, tallymq-4" in cluster.check_upgrade().stderr
+    for name in ("tallymq-3", "tallymq-4"):
+        cluster.pods.pop(name).stop()
+    wait_for(
+        "a stopped shard", lambda: not all(cluster.probe(pod, "readinessProbe") for pod in cluster.pods), TIMEOUT_S
+    )
+    cluster.follow([f"{UPGRADE} --set nodes.replicas=5 --wait"])
+    assert "5 of 5" in engine.operator.shell("tallymq cluster health")
+
+
+def chart_with_zones_and_issued_certificates(engine):
+    cluster = Kubernetes(engine)
+    hosts = ("tallymq.mq.svc", "tallymq-gateway.mq.svc", "*.tallymq-nodes.mq.svc.cluster.local")
+    engine.operator.shell(shlex.join(["tallymq", "certs", "web", "--out", "issuer", *(f"--san={h}" for h in hosts)]))
+    files = {"tls.crt": "web.pem", "tls.key": "web-key.pem", "ca.crt": "ca.pem"}
+    issuer = engine.volume("operator") / "issuer"
+    cluster.secrets["issued"] = {key: (issuer / name).read_text() for key, name in files.items()}
+    values = "nodes.certificateSecretName=issued,gateways.certificateSecretName=issued,serviceMonitor.enabled=true"
+    cluster.helm_options += ["--set", values]
+    cluster.follow(line.replace("replicas=2", "replicas=1") for line in runbook("kubernetes", "Installing"))
+    publish(engine, "--server tallymq-gateway.mq.svc --tls-ca issuer/ca.pem --forwarding always")
+    assert "tallymq_log_bytes" in scrape(engine, cluster, "tallymq")
+    cluster.follow(
+        line.replace("tallymq-certs", "issuer") for line in runbook("kubernetes", "Turning on authorization")
+    )
+    cluster.follow(runbook("kubernetes", "Setting zones"))
+    engine.operator.shell("""tallymq node list -o json | jq -e 'map(.zone) == ["a", "b", "c"]'""")
+    cluster.follow(runbook("kubernetes", "Adding a node"))
+    wait_for_operations(engine)
+    assert "No zone is set for tallymq-3" in engine.operator.shell("tallymq cluster health")
+    engine.operator.shell("tallymq node set-zone tallymq-3=d --yes")
+    engine.operator.shell("tallymq cluster health -o json | jq -e '.findings == []'")
 
 
 def chart_restore_and_recovery(engine):

@@ -1,48 +1,39 @@
 """The Helm chart renders valid objects, and rejects values that cannot work."""
 
 import importlib.metadata
+import shutil
 import sys
+import tomllib
 
 import pytest
 
 from tallymq.cli.relay import URL_VARIABLE, relay
 from tallymq.cli.sink import sink
-from tests.deployment.files import CHART, helm_template, image_stage, output_of, render_chart, run_tool
+from tests.deployment.files import (
+    ALL_VALUES,
+    CHART,
+    POD_VALUES,
+    helm_template,
+    image_stage,
+    output_of,
+    render_chart,
+    run_tool,
+)
+from tests.support.releases import LATEST_RELEASE
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_helm]
 
 IMAGE = ("--set", "image.repository=example.com/tallymq")
-EVERYTHING = """
-image: {repository: example.com/tallymq, pullSecrets: [registry]}
-storage: {className: fast}
-serviceAccountIssuer: https://issuer.example.com
-serviceMonitor: {enabled: true, labels: {release: prometheus}}
-nodes: &workload
-  replicas: 5
-  settings: {produce_bytes_max: 1073741824, Drain-Ms-Max: 10s, validate_records: false, operators: [ann, bo]}
-  mqtt: true
-  remoting: true
-  hosts: [mq.example.com]
-  service: {type: LoadBalancer, annotations: {a: b}, extraPorts: [{name: rocketmq-tls, port: 8081}]}
-  nodeSelector: {disk: ssd}
-  tolerations: [{key: dedicated, operator: Exists}]
-  podAnnotations: {a: b}
-  serviceAccountName: backups
-  extraEnv: [{name: A, value: b}]
-  extraVolumes: [{name: keys, secret: {secretName: keys}}]
-  extraVolumeMounts: [{name: keys, mountPath: /keys}]
-gateways: *workload
-relay: {replicas: 2, secretName: bank, args: [--table, outbox, --columns, debezium], extraEnv: [{name: A, value: b}]}
-sinkDefaults: {secretName: shop}
-sinks: {a: {args: [a, --group, g, --into, t], replicas: 0}, b: {args: [b, --group, g, --sql, "CALL p(:x, 'y')"]}}
-"""
 
 
 @pytest.fixture(scope="module")
-def objects(tmp_path_factory):
-    values = tmp_path_factory.mktemp("chart") / "values.yaml"
-    values.write_text(EVERYTHING)
-    return render_chart("--values", values)
+def objects():
+    return render_chart(*ALL_VALUES)
+
+
+@pytest.fixture(scope="module")
+def customized():
+    return render_chart(*ALL_VALUES, *POD_VALUES)
 
 
 def pod_of(objects, kind="StatefulSet", name="tallymq"):
@@ -168,6 +159,48 @@ def test_each_sink_has_its_own_pods_and_valid_options(objects):
     assert (container["command"][1], options["topic"], options["sql"]) == ("sink", "b", ("CALL p(:x, 'y')",))
 
 
+def test_every_pod_gets_its_labels_priority_and_node_affinity(customized):
+    templates = [each["spec"]["template"] for each in customized.values() if "template" in each.get("spec", ())]
+    assert len(templates) == 6
+    for template in templates:
+        assert template["metadata"]["labels"]["team"] == "bank"
+        assert template["spec"]["priorityClassName"] == "urgent"
+        assert "nodeAffinity" in template["spec"]["affinity"]
+    assert "team" not in customized["StatefulSet", "tallymq"]["spec"]["selector"]["matchLabels"]
+
+
+def test_an_affinity_keeps_the_rule_of_one_pod_per_machine(customized):
+    rules = pod_of(customized)["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    assert [each["topologyKey"] for each in rules] == ["rack", "kubernetes.io/hostname"]
+
+
+def test_the_hook_can_be_annotated_or_turned_off(customized):
+    template = customized["Job", "tallymq-check"]["spec"]["template"]
+    assert template["metadata"]["annotations"] == {"sidecar.istio.io/inject": "false"}
+    assert ("Job", "tallymq-check") not in render_chart(*IMAGE, "--set", "upgradeCheck.enabled=false")
+
+
+def test_the_bootstrap_members_get_their_zones(customized):
+    settings = tomllib.loads(customized["ConfigMap", "tallymq"]["data"]["tallymq-1.toml"])
+    assert [member["zone"] for member in settings["members"]] == ["a", "b", "3"]
+
+
+def test_clients_of_the_nodes_get_the_ca_of_their_certificate_but_not_its_key(customized):
+    for kind, name in (("Job", "check"), ("Deployment", "gateway"), ("Deployment", "relay"), ("Deployment", "sink-b")):
+        secrets = [each["secret"] for each in pod_of(customized, kind, f"tallymq-{name}")["volumes"]]
+        (secret,) = [each for each in secrets if each["secretName"] == "node-certificate"]
+        assert secret["items"] == [{"key": "ca.crt", "path": "ca.pem"}]
+
+
+@pytest.mark.needs_release
+def test_the_defaults_of_the_latest_release_still_render_with_the_hook(tmp_path):
+    """`helm upgrade --reuse-values` puts them in place of this chart's."""
+    chart = shutil.copytree(CHART, tmp_path / "chart")
+    released = run_tool("git", "show", f"{LATEST_RELEASE}:packaging/helm/tallymq/values.yaml")
+    (chart / "values.yaml").write_text(output_of(released))
+    assert "kind: Job" in output_of(run_tool("helm", "template", chart, *ALL_VALUES))
+
+
 def test_adding_a_node_restarts_no_other():
     three, four = (render_chart(*IMAGE, "--set", f"nodes.replicas={n}")["StatefulSet", "tallymq"] for n in (3, 4))
     assert three["spec"] | {"replicas": 4} == four["spec"]
@@ -182,6 +215,9 @@ def test_adding_a_node_restarts_no_other():
         ("sinks.a.secretName=s", "set sinks.a.args"),
         ("nodes.replica=4", "replica"),
         ("serviceAccountIssuer=a,nodes.settings.jwt_keys_url=https://b", "a cluster has one issuer"),
+        ("bootstrap.zones={a,b}", "one zone for each"),
+        (r"nodes.podLabels.app\.kubernetes\.io/name=x", "podLabels must not set"),
+        ("tls.enabled=false,nodes.certificateSecretName=s", "nodes.certificateSecretName needs tls.enabled"),
         ("storage.size=20GB", "size"),
         ("nodes.settings.shards=8", "nodes.settings.shards is set by the chart"),
     ],

@@ -31,6 +31,36 @@ def test_nodes_that_cannot_be_reached_are_not_taken_for_stopped_ones():
     assert objection([HEALTHY, HEALTHY, SILENT]) == ""
 
 
+def pods_of(states, members):
+    """Return a pod for each letter: healthy, with a leaderless shard, faulty, or absent."""
+    running = {ordinal for ordinal, state in enumerate(states) if state != "a"}
+    pods = []
+    for ordinal, state in enumerate(states):
+        peers = {f"mq-{peer}": peer in running for peer in range(members) if peer != ordinal and state != "a"}
+        pods.append(SCRIPT["Pod"](f"mq-{ordinal}", HEALTHY if state == "h" else DOWN, state == "l", peers))
+    return pods
+
+
+@pytest.mark.parametrize("states", ["hhh", "lla", "hlha"])
+def test_every_member_must_keep_its_pod(states):
+    assert "mq-4. Set nodes.replicas=5" in SCRIPT["scale_objection"](pods_of(states, members=5))
+    assert SCRIPT["scale_objection"](pods_of(states, members=3)) == ""
+
+
+def test_an_outside_member_and_one_that_only_a_faulty_pod_remembers_need_no_pod():
+    pods = pods_of("hhf", members=3)
+    pods[0].peers |= {"other-7": True, "mq-west-7": True}
+    pods[2].peers["mq-3"] = False
+    assert SCRIPT["scale_objection"](pods) == ""
+
+
+@pytest.mark.parametrize(
+    ("states", "is_admitted"), [("lhlaa", True), ("alaaa", True), ("fhlaa", False), ("lahha", False), ("lhhhha", False)]
+)
+def test_a_leaderless_shard_is_excused_only_by_the_absence_of_the_last_members(states, is_admitted):
+    assert (SCRIPT["rollout_objection"](pods_of(states, members=5)) == "") == is_admitted
+
+
 def test_only_an_answer_without_reasons_or_with_too_few_voters_admits_a_stop():
     def answer(*checks):
         return json.dumps({"ok": not checks, "reasons": [{"check": check, "message": check} for check in checks]})

@@ -22,6 +22,8 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.needs_nft, pytest.mark.needs_c
         pytest.param("chart_with_a_node_down", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param("chart_with_a_new_ca", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param("chart_without_tls_or_quorum", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
+        pytest.param("chart_scaled_down_by_mistake", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
+        pytest.param("chart_with_zones_and_issued_certificates", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param("chart_membership", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param(
             "chart_restore_and_recovery", marks=[pytest.mark.needs_helm, pytest.mark.needs_mosquitto, pytest.mark.soak]

@@ -9,7 +9,7 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# How the cluster is created. Never change these afterwards.
+# How the cluster is created. Never change these afterwards, except `zones`.
 bootstrap:
   # By default, the name of the StatefulSet.
   cluster: ""
@@ -17,12 +17,23 @@ bootstrap:
   nodes: 3
   shards: 4
   replicationFactor: 3
+  # The zones of the first pods by ordinal, such as [east-a, east-b, east-c]. They do not schedule the pods. Once a
+  # node has been added, replaced or removed, a change also needs `tallymq node set-zone`.
+  zones: []
 
 # A pod with an empty volume needs a join token. Set it after the installation, so that pods that have lost their
 # volumes cannot form a new, empty cluster.
 joinOnly: false
 # Stops all nodes but keeps their pods, for a restore or a recovery.
 maintenance: false
+
+# The hook that stops a harmful upgrade or rollback. Its pod has the nodes' nodeSelector, tolerations, node affinity,
+# priority class and service account.
+upgradeCheck:
+  enabled: true
+  # Such as {sidecar.istio.io/inject: "false"}.
+  podAnnotations: {}
+  podLabels: {}
 
 clusterDomain: cluster.local
 
@@ -54,6 +65,8 @@ nodes:
   remotingAddress: ""
   # Further host names by which clients reach the Service.
   hosts: []
+  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager writes it: the certificate that clients see.
+  certificateSecretName: ""
   service:
     type: ClusterIP
     annotations: {}
@@ -70,6 +83,10 @@ nodes:
   terminationGracePeriodSeconds: 60
   nodeSelector: {}
   tolerations: []
+  # `onePerMachine` adds its rule to this.
+  affinity: {}
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
   serviceAccountName: ""
   extraEnv: []
@@ -84,6 +101,7 @@ gateways:
   remoting: false
   remotingAddress: ""
   hosts: []
+  certificateSecretName: ""
   service:
     type: ClusterIP
     annotations: {}
@@ -95,6 +113,9 @@ gateways:
   terminationGracePeriodSeconds: 60
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
   serviceAccountName: ""
   extraEnv: []
@@ -115,6 +136,9 @@ relay:
   terminationGracePeriodSeconds: 30
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
   serviceAccountName: ""
   extraEnv: []
@@ -135,6 +159,9 @@ sinkDefaults:
   terminationGracePeriodSeconds: 30
   nodeSelector: {}
   tolerations: []
+  affinity: {}
+  priorityClassName: ""
+  podLabels: {}
   podAnnotations: {}
   serviceAccountName: ""
   extraEnv: []

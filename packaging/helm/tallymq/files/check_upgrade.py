@@ -1,4 +1,6 @@
-"""Fails if a rollout would stop a node that the cluster needs. The arguments are the pods' URLs, by ordinal.
+"""Fails if a rollout would stop a node that the cluster needs. The arguments are the future pods' URLs, by ordinal.
+
+Every member must keep its pod. The members are read from the nodes' metrics, which need no credential and no quorum.
 
 With `podManagementPolicy: Parallel`, the StatefulSet controller replaces pods from the highest ordinal down. It waits
 for those above the next one, but ignores those below it and the disruption budget. So a rollout is safe only if no
@@ -10,11 +12,13 @@ If all pods are up, `tallymq node ok-to-stop` must also agree for each, because 
 import http.client
 import json
 import os
+import re
 import socket
 import ssl
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -29,10 +33,21 @@ SECRET = Path("/etc/tallymq/check")
 NOT_ALLOWED = 6
 """The exit code of a command that lacks a credential."""
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+PEER_METRIC = re.compile(r'^tallymq_peer_connected[{]peer="([^"]+)"[}] ([01])', re.MULTILINE)
 
 
-def state_of(url: str) -> str:
-    """Probe a pod as the kubelet does: without a credential, and without verifying its certificate."""
+@dataclass
+class Pod:
+    """What a pod says of itself. `peers` has the other members, and whether it is connected to each."""
+
+    name: str
+    state: str
+    only_lacks_leaders: bool = False
+    peers: dict[str, bool] = field(default_factory=dict)
+
+
+def fetch(url: str, path: str) -> tuple[int, str]:
+    """Get a page as the kubelet does: without a credential, and without verifying the certificate."""
     scheme, address, *_ = urlsplit(url)
     if scheme == "https":
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -41,14 +56,63 @@ def state_of(url: str) -> str:
     else:
         connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
     try:
-        connection.request("GET", "/health")
-        return HEALTHY if connection.getresponse().status == http.HTTPStatus.OK else DOWN
-    except TimeoutError:
-        return SILENT
-    except (OSError, http.client.HTTPException):
-        return DOWN
+        connection.request("GET", path, headers={"Accept": "application/json"})
+        response = connection.getresponse()
+        return response.status, response.read().decode()
     finally:
         connection.close()
+
+
+def probe(url: str) -> Pod:
+    """Ask a pod for its health and its peers. A pod's name is that of its node."""
+    name = str(urlsplit(url).hostname).partition(".")[0]
+    try:
+        status, health = fetch(url, "/health")
+        _, metrics = fetch(url, "/metrics")
+    except TimeoutError:
+        return Pod(name, SILENT)
+    except (OSError, http.client.HTTPException):
+        return Pod(name, DOWN)
+    peers = {peer: value == "1" for peer, value in PEER_METRIC.findall(metrics)}
+    return Pod(name, HEALTHY if status == http.HTTPStatus.OK else DOWN, only_lacks_leaders(health), peers)
+
+
+def only_lacks_leaders(health: str) -> bool:
+    """Return whether a page /health names no other fault than shards without a leader."""
+    try:
+        details = json.loads(health)
+        return "state" not in details and all(each["health"] in ("ok", "no leader") for each in details["shards"])
+    except (ValueError, KeyError):
+        return False
+
+
+def scale_objection(pods: list[Pod]) -> str:
+    """Return why these pods are too few, or "". Members outside the StatefulSet need no pod."""
+    # A pod that is not healthy may have missed a removal.
+    informed = [pod for pod in pods if pod.state == HEALTHY] or pods
+    prefix = pods[0].name.removesuffix("0")
+    suffixes = {peer.removeprefix(prefix) for pod in informed for peer in pod.peers if peer.startswith(prefix)}
+    dropped = sorted(int(each) for each in suffixes if each.isdigit() and int(each) >= len(pods))
+    if not dropped:
+        return ""
+    names = ", ".join(f"{prefix}{ordinal}" for ordinal in dropped)
+    return (
+        f"nodes.replicas={len(pods)} leaves members without a pod: {names}. Set nodes.replicas={dropped[-1] + 1}, or "
+        "first run `tallymq node remove` for each. Without --reuse-values, `helm upgrade` may reset the value."
+    )
+
+
+def rollout_objection(pods: list[Pod]) -> str:
+    """Like `objection`, but admit the return of the last pods, without which the others have leaderless shards."""
+    absent = {pod.name for pod in pods if pod.state != HEALTHY and not pod.peers}
+
+    def waits_for_absent(pod: Pod) -> bool:
+        disconnected = {peer for peer, is_connected in pod.peers.items() if not is_connected}
+        return pod.only_lacks_leaders and bool(disconnected) and disconnected <= absent
+
+    if not objection([HEALTHY if waits_for_absent(pod) else pod.state for pod in pods]):
+        return ""
+    return objection([pod.state for pod in pods])
 
 
 def objection(states: list[str]) -> str:
@@ -122,7 +186,7 @@ def why_not_stop(servers: str, node: str) -> str:
 
 
 def stop_objection(urls: list[str]) -> str:
-    """Return why some pod may not be stopped, or "". A pod's name is that of its node."""
+    """Return why some pod may not be stopped, or ""."""
     hosts = [str(urlsplit(url).hostname) for url in urls]
     ask = partial(why_not_stop, ",".join(f"{host}:7070" for host in hosts))
     pool = ThreadPoolExecutor(3)
@@ -134,8 +198,11 @@ def stop_objection(urls: list[str]) -> str:
 def main(urls: list[str]) -> str | None:
     """Return the error, if there is one."""
     with ThreadPoolExecutor(16) as pool:
-        states = list(pool.map(state_of, urls))
-    if reason := objection(states):
+        pods = list(pool.map(probe, urls))
+    if reason := scale_objection(pods):
+        return f"{reason} {UNCHANGED}"
+    states = [pod.state for pod in pods]
+    if reason := rollout_objection(pods):
         found = "".join(f"{url} {state}.\n" for url, state in zip(urls, states, strict=True))
         return f"{found}{reason} {UNCHANGED}"
     if set(states) == {HEALTHY} and (reason := stop_objection(urls)):

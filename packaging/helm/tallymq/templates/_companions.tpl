@@ -60,10 +60,16 @@ spec:
       {{- if .root.Values.tls.enabled }}
       scheme: https
       tlsConfig:
+        {{- if .values.certificateSecretName }}
+        serverName: {{ .name }}.{{ .root.Release.Namespace }}.svc
+        ca:
+          secret: {name: {{ quote .values.certificateSecretName }}, key: ca.crt}
+        {{- else }}
         # Prometheus dials a pod's address. Every certificate of `tallymq certs` has this name.
         serverName: localhost
         ca:
           secret: {name: {{ include "tallymq.tlsSecret" .root | quote }}, key: ca.pem}
+        {{- end }}
       {{- end }}
 {{- end }}
 {{- end }}

@@ -13,7 +13,7 @@ spec:
     matchLabels: {{- include "tallymq.selector" . | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "tallymq.selector" . | nindent 8 }}
+      labels: {{- include "tallymq.podLabels" . | nindent 8 }}
       annotations: {{ toJson .values.podAnnotations }}
     spec:
       {{- include "tallymq.pod" . | nindent 6 }}
@@ -56,10 +56,7 @@ spec:
       volumes:
         {{- if .root.Values.tls.enabled }}
         - name: tls
-          secret:
-            secretName: {{ include "tallymq.tlsSecret" .root | quote }}
-            items:
-              - {key: ca.pem, path: ca.pem}
+          secret: {{- include "tallymq.nodesAuthority" .root | nindent 12 }}
         {{- end }}
         {{- with .values.extraVolumes }}
         {{- toYaml . | nindent 8 }}

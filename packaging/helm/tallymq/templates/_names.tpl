@@ -26,3 +26,14 @@
 {{ if . }},{{ end }}{{ include "tallymq.name" $ }}-{{ . }}.{{ include "tallymq.domain" $ }}:7070
 {{- end -}}
 {{- end }}
+
+{{/* The fields of a Secret volume whose ca.pem verifies the certificate that nodes show to clients. */}}
+{{- define "tallymq.nodesAuthority" -}}
+{{- with .Values.nodes.certificateSecretName -}}
+secretName: {{ quote . }}
+items: [{key: ca.crt, path: ca.pem}]
+{{- else -}}
+secretName: {{ include "tallymq.tlsSecret" . | quote }}
+items: [{key: ca.pem, path: ca.pem}]
+{{- end -}}
+{{- end }}

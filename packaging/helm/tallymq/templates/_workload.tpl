@@ -1,12 +1,24 @@
 {{/*
 What nodes, gateways, relays and sinks share. Each template takes a workload: a dict with `root` (the chart's context),
 `component` (node, gateway, relay, sink-NAME or upgrade-check), `name` and `values` (such as .Values.nodes).
+
+`helm upgrade --reuse-values` keeps the defaults of the earlier chart, so a newer value may be missing altogether.
 */}}
 
 {{- define "tallymq.selector" -}}
 app.kubernetes.io/name: tallymq
 app.kubernetes.io/instance: {{ quote .root.Release.Name }}
 app.kubernetes.io/component: {{ .component }}
+{{- end }}
+
+{{- define "tallymq.podLabels" -}}
+{{ include "tallymq.selector" . }}
+{{- range $key, $value := .values.podLabels }}
+{{- if hasKey (include "tallymq.selector" $ | fromYaml) $key }}
+{{- fail (printf "podLabels must not set %s, by which the chart selects its pods" $key) }}
+{{- end }}
+{{ quote $key }}: {{ quote $value }}
+{{- end }}
 {{- end }}
 
 {{/* It ends with the labels, so that a caller can add more. */}}
@@ -34,13 +46,20 @@ imagePullSecrets:
   - name: {{ quote . }}
   {{- end }}
 {{- end }}
+{{- with .values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- $affinity := deepCopy (.values.affinity | default dict) }}
 {{- if .values.onePerMachine }}
-affinity:
-  podAntiAffinity:
-    requiredDuringSchedulingIgnoredDuringExecution:
-      - topologyKey: kubernetes.io/hostname
-        labelSelector:
-          matchLabels: {{- include "tallymq.selector" . | nindent 12 }}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" }}
+{{- $selector := dict "matchLabels" (include "tallymq.selector" . | fromYaml) }}
+{{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector }}
+{{- $anti := $affinity.podAntiAffinity | default dict }}
+{{- $_ := set $anti $required (append (get $anti $required | default list) $rule) }}
+{{- $_ := set $affinity "podAntiAffinity" $anti }}
+{{- end }}
+{{- with $affinity }}
+affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
 topologySpreadConstraints:
   {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
@@ -122,7 +141,9 @@ livenessProbe:
 - {name: TALLYMQ_HTTP_HOSTS, value: {{ concat $hosts .values.hosts | join "," | quote }}}
 {{- if .root.Values.tls.enabled }}
 # For the command line under `kubectl exec`.
-- {name: TALLYMQ_TLS_CA, value: /etc/tallymq/tls/ca.pem}
+- {name: TALLYMQ_TLS_CA, value: /etc/tallymq/{{ if .values.certificateSecretName }}server/ca.crt{{ else }}tls/ca.pem{{ end }}}
+{{- else if .values.certificateSecretName }}
+{{- fail (printf "%ss.certificateSecretName needs tls.enabled" .component) }}
 {{- else }}
 - {name: TALLYMQ_INSECURE, value: "true"}
 {{- end }}

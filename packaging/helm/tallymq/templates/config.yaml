@@ -1,6 +1,10 @@
 {{- $name := include "tallymq.name" . -}}
 {{- $domain := include "tallymq.domain" . -}}
 {{- $ordinals := until (int .Values.bootstrap.nodes) -}}
+{{- $zones := .Values.bootstrap.zones -}}
+{{- if and $zones (ne (len ($zones | default list)) (len $ordinals)) -}}
+{{- fail "bootstrap.zones needs one zone for each of bootstrap.nodes; later pods get theirs from `tallymq node add --zone`" -}}
+{{- end -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -27,5 +31,8 @@ data:
     node = "{{ $name }}-{{ . }}"
     peer = "{{ $name }}-{{ . }}.{{ $domain }}:7071"
     client = "{{ $name }}-{{ . }}.{{ $domain }}:7070"
+    {{- if $zones }}
+    zone = {{ index $zones . | quote }}
+    {{- end }}
     {{- end }}
   {{- end }}

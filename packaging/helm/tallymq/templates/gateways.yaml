@@ -12,7 +12,7 @@ spec:
     matchLabels: {{- include "tallymq.selector" $workload | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "tallymq.selector" $workload | nindent 8 }}
+      labels: {{- include "tallymq.podLabels" $workload | nindent 8 }}
       annotations: {{ toJson .Values.gateways.podAnnotations }}
     spec:
       {{- include "tallymq.pod" $workload | nindent 6 }}
@@ -30,15 +30,29 @@ spec:
             - {name: TALLYMQ_CLUSTER, value: {{ include "tallymq.cluster" . | quote }}}
             - {name: TALLYMQ_UPSTREAM, value: {{ include "tallymq.addresses" . | quote }}}
             {{- if .Values.tls.enabled }}
+            {{- if .Values.gateways.certificateSecretName }}
+            - {name: TALLYMQ_SERVER_CERTIFICATE, value: /etc/tallymq/server/tls.crt}
+            - {name: TALLYMQ_SERVER_KEY, value: /etc/tallymq/server/tls.key}
+            {{- else }}
             - {name: TALLYMQ_SERVER_CERTIFICATE, value: /etc/tallymq/tls/gateway.pem}
             - {name: TALLYMQ_SERVER_KEY, value: /etc/tallymq/tls/gateway-key.pem}
+            {{- end }}
             - {name: TALLYMQ_PEER_CERTIFICATE, value: /etc/tallymq/tls/gateway.pem}
             - {name: TALLYMQ_PEER_KEY, value: /etc/tallymq/tls/gateway-key.pem}
             - {name: TALLYMQ_PEER_CA, value: /etc/tallymq/tls/ca.pem}
             {{- end }}
+            {{- if .Values.nodes.certificateSecretName }}
+            - {name: TALLYMQ_UPSTREAM_CA, value: /etc/tallymq/upstream/ca.pem}
+            {{- end }}
           volumeMounts:
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/tallymq/tls, readOnly: true}
+            {{- end }}
+            {{- if .Values.gateways.certificateSecretName }}
+            - {name: server-certificate, mountPath: /etc/tallymq/server, readOnly: true}
+            {{- end }}
+            {{- if .Values.nodes.certificateSecretName }}
+            - {name: upstream-ca, mountPath: /etc/tallymq/upstream, readOnly: true}
             {{- end }}
             {{- with .Values.gateways.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -54,6 +68,14 @@ spec:
               - {key: ca.pem, path: ca.pem}
               - {key: gateway.pem, path: gateway.pem}
               - {key: gateway-key.pem, path: gateway-key.pem}
+        {{- end }}
+        {{- with .Values.gateways.certificateSecretName }}
+        - name: server-certificate
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
+        {{- if .Values.nodes.certificateSecretName }}
+        - name: upstream-ca
+          secret: {{- include "tallymq.nodesAuthority" . | nindent 12 }}
         {{- end }}
         {{- with .Values.gateways.extraVolumes }}
         {{- toYaml . | nindent 8 }}

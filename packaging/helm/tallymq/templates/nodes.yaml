@@ -23,7 +23,7 @@ spec:
     matchLabels: {{- include "tallymq.selector" $workload | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "tallymq.selector" $workload | nindent 8 }}
+      labels: {{- include "tallymq.podLabels" $workload | nindent 8 }}
       annotations:
         checksum/config: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum | quote }}
         {{- with .Values.nodes.podAnnotations }}
@@ -50,8 +50,13 @@ spec:
             # A joining node advertises this address. The pod's /etc/hosts resolves it.
             - {name: TALLYMQ_LISTEN_PEERS, value: "$(TALLYMQ_NODE).{{ include "tallymq.domain" . }}:7071"}
             {{- if .Values.tls.enabled }}
+            {{- if .Values.nodes.certificateSecretName }}
+            - {name: TALLYMQ_SERVER_CERTIFICATE, value: /etc/tallymq/server/tls.crt}
+            - {name: TALLYMQ_SERVER_KEY, value: /etc/tallymq/server/tls.key}
+            {{- else }}
             - {name: TALLYMQ_SERVER_CERTIFICATE, value: /run/tallymq/$(TALLYMQ_NODE).pem}
             - {name: TALLYMQ_SERVER_KEY, value: /run/tallymq/$(TALLYMQ_NODE)-key.pem}
+            {{- end }}
             # These override the copies that a joined node has in its volume, which would miss a new CA.
             - {name: TALLYMQ_PEER_CERTIFICATE, value: /run/tallymq/$(TALLYMQ_NODE).pem}
             - {name: TALLYMQ_PEER_KEY, value: /run/tallymq/$(TALLYMQ_NODE)-key.pem}
@@ -75,6 +80,9 @@ spec:
             {{- end }}
             {{- if .Values.serviceAccountIssuer }}
             - {name: issuer, mountPath: /etc/tallymq/issuer, readOnly: true}
+            {{- end }}
+            {{- if .Values.nodes.certificateSecretName }}
+            - {name: server-certificate, mountPath: /etc/tallymq/server, readOnly: true}
             {{- end }}
             {{- with .Values.nodes.extraVolumeMounts }}
             {{- toYaml . | nindent 12 }}
@@ -102,6 +110,10 @@ spec:
             sources:
               - serviceAccountToken: {path: token}
               - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+        {{- end }}
+        {{- with .Values.nodes.certificateSecretName }}
+        - name: server-certificate
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
         {{- end }}
         {{- with .Values.nodes.extraVolumes }}
         {{- toYaml . | nindent 8 }}

@@ -1,10 +1,13 @@
-{{- if not .Values.maintenance -}}
+{{- $check := .Values.upgradeCheck | default dict -}}
+{{- if and (dig "enabled" true $check) (not .Values.maintenance) -}}
 {{- $name := include "tallymq.name" . -}}
-{{- $values := pick .Values.nodes "nodeSelector" "tolerations" "serviceAccountName" -}}
+{{- $values := pick .Values.nodes "nodeSelector" "tolerations" "serviceAccountName" "priorityClassName" -}}
+{{- $_ := set $values "affinity" (pick (.Values.nodes.affinity | default dict) "nodeAffinity") -}}
+{{- $_ := set $values "podLabels" $check.podLabels -}}
 {{- $_ := set $values "terminationGracePeriodSeconds" 1 -}}
 {{- $_ := set $values "resources" (dict "requests" (dict "cpu" "50m" "memory" "256Mi")) -}}
 {{- $workload := dict "root" . "component" "upgrade-check" "name" $name "values" $values -}}
-# Stops an upgrade or a rollback that would restart a node that the cluster needs.
+# Stops an upgrade or a rollback that would restart or delete a node that the cluster needs.
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -21,7 +24,8 @@ spec:
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
-      labels: {{- include "tallymq.selector" $workload | nindent 8 }}
+      labels: {{- include "tallymq.podLabels" $workload | nindent 8 }}
+      annotations: {{ toJson ($check.podAnnotations | default dict) }}
     spec:
       restartPolicy: Never
       {{- include "tallymq.pod" $workload | nindent 6 }}
@@ -52,9 +56,8 @@ spec:
         {{- if .Values.tls.enabled }}
         - name: tls
           secret:
-            secretName: {{ include "tallymq.tlsSecret" . | quote }}
+            {{- include "tallymq.nodesAuthority" . | nindent 12 }}
             optional: true
             defaultMode: 0440
-            items: [{key: ca.pem, path: ca.pem}]
         {{- end }}
 {{- end }}
