@@ -2184,20 +2184,30 @@ class BusyTopic(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., ordered_by_key: bool = ..., queue_shards: _Optional[_Iterable[int]] = ..., queue_count_max: _Optional[int] = ...) -> None: ...
 
 class NodeSetup(_message.Message):
-    __slots__ = ("public_listeners", "certificate_names", "http_hosts", "authority_end_time_ms", "former_addresses", "settings")
+    __slots__ = ("public_listeners", "certificate_names", "http_hosts", "authority_end_time_ms", "former_addresses", "settings", "member_zones")
     PUBLIC_LISTENERS_FIELD_NUMBER: _ClassVar[int]
     CERTIFICATE_NAMES_FIELD_NUMBER: _ClassVar[int]
     HTTP_HOSTS_FIELD_NUMBER: _ClassVar[int]
     AUTHORITY_END_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     FORMER_ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     SETTINGS_FIELD_NUMBER: _ClassVar[int]
+    MEMBER_ZONES_FIELD_NUMBER: _ClassVar[int]
     public_listeners: _containers.RepeatedScalarFieldContainer[str]
     certificate_names: _containers.RepeatedScalarFieldContainer[str]
     http_hosts: _containers.RepeatedScalarFieldContainer[str]
     authority_end_time_ms: int
     former_addresses: _containers.RepeatedScalarFieldContainer[str]
     settings: str
-    def __init__(self, public_listeners: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., http_hosts: _Optional[_Iterable[str]] = ..., authority_end_time_ms: _Optional[int] = ..., former_addresses: _Optional[_Iterable[str]] = ..., settings: _Optional[str] = ...) -> None: ...
+    member_zones: _containers.RepeatedCompositeFieldContainer[NodeZone]
+    def __init__(self, public_listeners: _Optional[_Iterable[str]] = ..., certificate_names: _Optional[_Iterable[str]] = ..., http_hosts: _Optional[_Iterable[str]] = ..., authority_end_time_ms: _Optional[int] = ..., former_addresses: _Optional[_Iterable[str]] = ..., settings: _Optional[str] = ..., member_zones: _Optional[_Iterable[_Union[NodeZone, _Mapping]]] = ...) -> None: ...
+
+class NodeZone(_message.Message):
+    __slots__ = ("node", "zone")
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    ZONE_FIELD_NUMBER: _ClassVar[int]
+    node: str
+    zone: str
+    def __init__(self, node: _Optional[str] = ..., zone: _Optional[str] = ...) -> None: ...
 
 class DiskStatus(_message.Message):
     __slots__ = ("sync_ms", "pending_sync_ms", "syncs", "last_sync_ms")
@@ -2720,6 +2730,22 @@ class ResizeClusterReply(_message.Message):
     replication_factor: int
     steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
     def __init__(self, shard_count: _Optional[int] = ..., replication_factor: _Optional[int] = ..., steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ...) -> None: ...
+
+class SetZonesRequest(_message.Message):
+    __slots__ = ("zones", "dry_run")
+    ZONES_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    zones: _containers.RepeatedCompositeFieldContainer[NodeZone]
+    dry_run: bool
+    def __init__(self, zones: _Optional[_Iterable[_Union[NodeZone, _Mapping]]] = ..., dry_run: bool = ...) -> None: ...
+
+class SetZonesReply(_message.Message):
+    __slots__ = ("steps", "warnings")
+    STEPS_FIELD_NUMBER: _ClassVar[int]
+    WARNINGS_FIELD_NUMBER: _ClassVar[int]
+    steps: _containers.RepeatedCompositeFieldContainer[PlanStep]
+    warnings: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, steps: _Optional[_Iterable[_Union[PlanStep, _Mapping]]] = ..., warnings: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class DrainNodeRequest(_message.Message):
     __slots__ = ("node", "dry_run")

@@ -454,6 +454,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ResizeClusterRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.ResizeClusterReply.FromString,
                 )
+        self.SetZones = channel.unary_unary(
+                '/tallymq.v1.Admin/SetZones',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.SetZonesRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.SetZonesReply.FromString,
+                )
         self.DrainNode = channel.unary_unary(
                 '/tallymq.v1.Admin/DrainNode',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DrainNodeRequest.SerializeToString,
@@ -1124,6 +1129,13 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetZones(self, request, context):
+        """Sets the zones of nodes.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DrainNode(self, request, context):
         """Keeps all leadership off a node, for maintenance.
         """
@@ -1628,6 +1640,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ResizeCluster,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.ResizeClusterRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.ResizeClusterReply.SerializeToString,
+            ),
+            'SetZones': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetZones,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.SetZonesRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.SetZonesReply.SerializeToString,
             ),
             'DrainNode': grpc.unary_unary_rpc_method_handler(
                     servicer.DrainNode,
@@ -3151,6 +3168,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/ResizeCluster',
             tallymq_dot_proto_dot_admin__pb2.ResizeClusterRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.ResizeClusterReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def SetZones(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/SetZones',
+            tallymq_dot_proto_dot_admin__pb2.SetZonesRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.SetZonesReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

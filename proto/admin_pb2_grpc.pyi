@@ -218,6 +218,8 @@ class AdminStub:
     """Sets a shard's time to the nodes' clocks."""
     ResizeCluster: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ResizeClusterRequest, _admin_pb2.ResizeClusterReply]
     """Adds shards or changes the replication factor."""
+    SetZones: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetZonesRequest, _admin_pb2.SetZonesReply]
+    """Sets the zones of nodes."""
     DrainNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DrainNodeRequest, _admin_pb2.DrainNodeReply]
     """Keeps all leadership off a node, for maintenance."""
     UndrainNode: _grpc.UnaryUnaryMultiCallable[_admin_pb2.UndrainNodeRequest, _admin_pb2.UndrainNodeReply]
@@ -431,6 +433,8 @@ class AdminAsyncStub(AdminStub):
     """Sets a shard's time to the nodes' clocks."""
     ResizeCluster: _aio.UnaryUnaryMultiCallable[_admin_pb2.ResizeClusterRequest, _admin_pb2.ResizeClusterReply]  # type: ignore[assignment]
     """Adds shards or changes the replication factor."""
+    SetZones: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetZonesRequest, _admin_pb2.SetZonesReply]  # type: ignore[assignment]
+    """Sets the zones of nodes."""
     DrainNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.DrainNodeRequest, _admin_pb2.DrainNodeReply]  # type: ignore[assignment]
     """Keeps all leadership off a node, for maintenance."""
     UndrainNode: _aio.UnaryUnaryMultiCallable[_admin_pb2.UndrainNodeRequest, _admin_pb2.UndrainNodeReply]  # type: ignore[assignment]
@@ -1151,6 +1155,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ResizeClusterReply, _abc.Awaitable[_admin_pb2.ResizeClusterReply]]:
         """Adds shards or changes the replication factor."""
+
+    @_abc_1.abstractmethod
+    def SetZones(
+        self,
+        request: _admin_pb2.SetZonesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.SetZonesReply, _abc.Awaitable[_admin_pb2.SetZonesReply]]:
+        """Sets the zones of nodes."""
 
     @_abc_1.abstractmethod
     def DrainNode(

@@ -2,7 +2,7 @@
 
 - `survey` holds the answers of all nodes.
 - `health` finds problems in a survey, and `stopping` decides whether nodes may be stopped.
-- `setup`, `shard_time` and `space` have the findings about the nodes' settings, clocks and full disks.
+- `setup`, `shard_time`, `space` and `zones` have the findings about the nodes' settings, clocks, full disks and zones.
 - `damage` says how to recover when most replicas of a shard are damaged, and `uneven_load` how to relieve a node.
 - `progress` estimates how far a membership operation has come, and `joining` says how a new machine joins.
 - `lag` sums up the lag of a group.

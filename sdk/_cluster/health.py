@@ -15,8 +15,9 @@ from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advi
 from tallymq._cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.space import contents, is_full, space_advice
-from tallymq._cluster.survey import Answer, Survey
+from tallymq._cluster.survey import Answer, Survey, shards_text
 from tallymq._cluster.uneven_load import uneven_load_notices
+from tallymq._cluster.zones import ZoneLoss, zone_losses, zone_notices
 from tallymq.proto import admin_pb2 as admin
 
 PROBLEM, NOTICE = "problem", "notice"
@@ -59,23 +60,6 @@ class Finding:
     action: str
 
 
-@dataclass(frozen=True)
-class ZoneLoss:
-    """What the loss of one zone would take.
-
-    `whole_shards` have all their voters there; `stopped_shards`, which include those, would lose their quorum.
-
-    Example:
-        for loss in tally.admin.cluster_health().zones:
-            print(loss.zone, loss.stopped_shards)
-    """
-
-    zone: str
-    nodes: list[str]
-    whole_shards: list[int]
-    stopped_shards: list[int]
-
-
 @dataclass
 class Health:
     """The result. `spare_nodes` is how many more nodes may fail before one of `tightest_shards` stops."""
@@ -111,8 +95,8 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(
         _quorum(cluster_view, {number: spare[number] for number in spare if number not in to_recover})
     )
-    health.zones = _zones(cluster_view)
-    health.findings.extend(_zone_risks(health.zones))
+    health.zones = zone_losses(cluster_view, {number: _voters(number, cluster_view) for number in spare})
+    health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in zone_notices(cluster_view, health.zones))
     health.findings.extend(_disks(cluster_view))
     health.findings.extend(_slow_disks(cluster_view))
     health.findings.extend(_stalled_replicas(cluster_view))
@@ -130,7 +114,6 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_shard_times(cluster_view))
     health.findings.extend(_certificates(cluster_view, now_ms))
     health.findings.extend(_access(cluster_view))
-    health.findings.extend(_signers(cluster_view))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in setup_notices(cluster_view, now_ms))
     health.findings.sort(key=lambda finding: finding.severity != PROBLEM)
     return health
@@ -175,7 +158,7 @@ def _nodes(cluster_view: Survey) -> Iterator[Finding]:
 def _damaged_majority(cluster_view: Survey, numbers: Sequence[int]) -> Iterator[Finding]:
     """Report the shards that need a recovery. The usual advice on leaders and quorums does not apply to them."""
     if numbers:
-        subject = _numbers(numbers)
+        subject = shards_text(numbers)
         message = f"No leader for {subject}: nothing can be written there."
         yield Finding("leaders", PROBLEM, subject, message, "The intact replicas are too few to elect one.")
         nodes = ", ".join(sorted({node for number in numbers for node in damaged_nodes(number, cluster_view)}))
@@ -194,13 +177,13 @@ def _leaders(cluster_view: Survey, to_recover: Container[int]) -> Iterator[Findi
         elif any(replica.status.leader != leader[0].node for _, replica in cluster_view.replicas(number)):
             differing.append(number)
     if missing:
-        message = f"No leader for {_numbers(missing)}: nothing can be written there."
+        message = f"No leader for {shards_text(missing)}: nothing can be written there."
         action = "Bring back the nodes that do not answer; an election takes about two seconds, then retry."
-        yield Finding("leaders", PROBLEM, _numbers(missing), message, action)
+        yield Finding("leaders", PROBLEM, shards_text(missing), message, action)
     if differing:
-        message = f"The nodes do not agree on who leads {_numbers(differing)}."
+        message = f"The nodes do not agree on who leads {shards_text(differing)}."
         action = "Retry in a few seconds; if it persists, check the network between the nodes."
-        yield Finding("leaders", PROBLEM, _numbers(differing), message, action)
+        yield Finding("leaders", PROBLEM, shards_text(differing), message, action)
 
 
 def _replicas(cluster_view: Survey, to_recover: Container[int]) -> Iterator[Finding]:
@@ -215,18 +198,18 @@ def _replicas(cluster_view: Survey, to_recover: Container[int]) -> Iterator[Find
                 late[answer.node].append(number)
                 most[answer.node] = max(most[answer.node], entries)
     for (node, reason), numbers in unhealthy.items():
-        message = f"{node} does not serve {_numbers(numbers)}: {reason.rstrip('.')}."
+        message = f"{node} does not serve {shards_text(numbers)}: {reason.rstrip('.')}."
         action = f"See the log of {node}; the other replicas keep serving."
         if any(number in to_recover for number in numbers):
             action = f"Keep the data directory of {node}: the recovery needs it."
         elif waiting := [number for number in numbers if cluster_view.leader(number) is None]:
             action = (
-                f"So that no acknowledged write is lost, the election for {_numbers(waiting)} waits for a majority of "
-                f"intact replicas: start the other nodes, and see the log of {node}."
+                f"So that no acknowledged write is lost, the election for {shards_text(waiting)} waits for a "
+                f"majority of intact replicas: start the other nodes, and see the log of {node}."
             )
         yield Finding("copies", PROBLEM, node, message, action)
     for node, numbers in late.items():
-        message = f"{node} is behind in {_numbers(numbers)}, by up to {most[node]:,} entries."
+        message = f"{node} is behind in {shards_text(numbers)}, by up to {most[node]:,} entries."
         action = "Wait while it catches up; if the number does not fall, look at its disk and its network."
         yield Finding("copies", PROBLEM, node, message, action)
 
@@ -247,7 +230,7 @@ def _stalled_replicas(cluster_view: Survey) -> Iterator[Finding]:
     for answer in cluster_view.responding:
         if stalled := cluster_view.stalled_ms.get(answer.node):
             duration = duration_text(max(stalled.values()) // 1_000 * 1_000)
-            message = f"{answer.node} has made no progress in {_numbers(sorted(stalled))} for {duration}."
+            message = f"{answer.node} has made no progress in {shards_text(sorted(stalled))} for {duration}."
             action = "It has entries to store or apply: look at its disk, its log and the network to the leader."
             yield Finding("copies", PROBLEM, answer.node, message, action)
 
@@ -283,61 +266,31 @@ def _voters(number: int, cluster_view: Survey) -> set[str]:
     return set((leader[1] if leader else cluster_view.replicas(number)[0][1]).voters)
 
 
-def _zones(cluster_view: Survey) -> list[ZoneLoss]:
-    """Return what the loss of each zone would take. Nodes without a zone are left out."""
-    voters_of = {number: _voters(number, cluster_view) for number in cluster_view.shard_numbers}
-    nodes_of: dict[str, list[str]] = defaultdict(list)
-    for node in sorted(set().union(*voters_of.values())):
-        if (status := cluster_view.addresses.get(node)) is not None and status.zone:
-            nodes_of[status.zone].append(node)
-    found = []
-    for zone, nodes in sorted(nodes_of.items()):
-        left_of = {number: len(voters.difference(nodes)) for number, voters in voters_of.items()}
-        without_any = [number for number, left in left_of.items() if left == 0]
-        without_majority = [number for number, left in left_of.items() if 2 * left <= len(voters_of[number])]
-        found.append(ZoneLoss(zone, nodes, without_any, without_majority))
-    return found
-
-
-def _zone_risks(zones: Sequence[ZoneLoss]) -> Iterator[Finding]:
-    """Report zones whose loss would stop shards. The quorum check covers zones with a single node."""
-    action = "To survive that, add nodes in another zone: `tallymq node add NAME --zone ZONE`."
-    for place in zones:
-        partly = [number for number in place.stopped_shards if number not in place.whole_shards]
-        for numbers, share in ((place.whole_shards, "All replicas"), (partly, "Too many replicas")):
-            if numbers and len(place.nodes) > 1:
-                message = (
-                    f"{share} of {_numbers(numbers)} are on one machine, or in one zone: {place.zone}. "
-                    "Its loss stops them."
-                )
-                yield Finding("zones", NOTICE, place.zone, message, action)
-
-
 def _quorum(cluster_view: Survey, spare: Mapping[int, int]) -> Iterator[Finding]:
     full_nodes = {answer.node for answer in cluster_view.responding if is_full(answer.report)}
     stopped = [number for number, left in spare.items() if left < 0]
     lost = [number for number in stopped if spare[number] + len(full_nodes & _voters(number, cluster_view)) < 0]
     if full := [number for number in stopped if number not in lost]:
-        message = f"Fewer than a majority of the voters of {_numbers(full)} are healthy, because disks are full."
-        yield Finding("quorum", PROBLEM, _numbers(full), message, "A full disk loses no data: free space on it.")
+        message = f"Fewer than a majority of the voters of {shards_text(full)} are healthy, because disks are full."
+        yield Finding("quorum", PROBLEM, shards_text(full), message, "A full disk loses no data: free space on it.")
     at_risk = [number for number, left in spare.items() if left == 0]
     if lost:
-        message = f"Fewer than a majority of the voters of {_numbers(lost)} are healthy."
+        message = f"Fewer than a majority of the voters of {shards_text(lost)} are healthy."
         action = (
             "Bring nodes back, or let those that are behind catch up, before anything else. If most of their disks are "
             "lost for good, run `tallymqd recover` on a survivor: docs/runbooks/lost-majority.md."
         )
-        yield Finding("quorum", PROBLEM, _numbers(lost), message, action)
+        yield Finding("quorum", PROBLEM, shards_text(lost), message, action)
     if at_risk:
         voters = min(len(replica.voters) for number in at_risk for _, replica in cluster_view.replicas(number))
-        message = f"If one more node is lost, {_numbers(at_risk)} cannot be written."
+        message = f"If one more node is lost, {shards_text(at_risk)} cannot be written."
         by_design = voters < 3
         action = (
             "A cluster of three nodes tolerates the loss of one."
             if by_design
             else "Repair the nodes that do not answer, lag behind, have a full or slow disk, or are cut off."
         )
-        yield Finding("quorum", NOTICE if by_design else PROBLEM, _numbers(at_risk), message, action)
+        yield Finding("quorum", NOTICE if by_design else PROBLEM, shards_text(at_risk), message, action)
 
 
 def _disks(cluster_view: Survey) -> Iterator[Finding]:
@@ -346,7 +299,7 @@ def _disks(cluster_view: Survey) -> Iterator[Finding]:
         if report.refusal:
             message = f"{node} refuses writes: {report.refusal.rstrip('.')}."
             if awaited := _new_replicas(node, cluster_view):
-                message += f" New replicas of {_numbers(awaited)} wait for disk space there."
+                message += f" New replicas of {shards_text(awaited)} wait for disk space there."
             yield Finding("disks", PROBLEM, node, message + contents(report), space_advice(report))
         elif 0 < report.free_bytes < FREE_SPACE_FACTOR * report.free_bytes_min:
             message = (
@@ -355,7 +308,7 @@ def _disks(cluster_view: Survey) -> Iterator[Finding]:
             )
             yield Finding("disks", PROBLEM, node, message + contents(report), space_advice(report))
         elif report.refuses_copies and (awaited := _new_replicas(node, cluster_view)):
-            message = f"New replicas of {_numbers(awaited)} wait for disk space on {node}."
+            message = f"New replicas of {shards_text(awaited)} wait for disk space on {node}."
             yield Finding("disks", NOTICE, node, message, "Free disk space, or give it a larger disk.")
         elif report.HasField("disk_full_ms") and report.disk_full_ms < DISK_FULL_MS_MIN:
             left = duration_text(max(report.disk_full_ms // 60_000, 1) * 60_000)
@@ -555,11 +508,11 @@ def _shard_times(cluster_view: Survey) -> Iterator[Finding]:
         if numbers := [number for number, each in off_ms.items() if sign * each > 0]:
             most = duration_text(max(abs(off_ms[number]) for number in numbers))
             message = (
-                f"The time of {_numbers(numbers)} is up to {most} {side} the clocks: delayed messages come {effect}."
+                f"The time of {shards_text(numbers)} is up to {most} {side} the clocks: delayed messages come {effect}."
             )
             command = f"tallymq shard sync-time {' '.join(map(str, numbers))}"
             action = f"Correct the nodes' clocks if they are wrong. If they are right, run `{command}`."
-            yield Finding("clocks", PROBLEM, _numbers(numbers), message, action)
+            yield Finding("clocks", PROBLEM, shards_text(numbers), message, action)
 
 
 def _certificates(cluster_view: Survey, now_ms: int) -> Iterator[Finding]:
@@ -573,20 +526,3 @@ def _certificates(cluster_view: Survey, now_ms: int) -> Iterator[Finding]:
                     f"at {time_text(certificate.end_time_ms)}."
                 )
                 yield Finding("certificates", PROBLEM, answer.node, message, action)
-
-
-def _signers(cluster_view: Survey) -> Iterator[Finding]:
-    """Report a last signer. A cluster without any gets its certificates from elsewhere."""
-    signers = [answer for answer in cluster_view.responding if answer.report.admits]
-    if len(signers) != 1 or len(cluster_view.answers) < 2:
-        return
-    if any(each.shown_to == "peers" for each in signers[0].report.certificates):
-        node = signers[0].node
-        message = f"Only {node} can sign certificates: without it, no node can join and no certificate is renewed."
-        action = "Copy the CA's key to a second node, set `peer_ca_key` there, and run `systemctl reload tallymqd`."
-        yield Finding("certificates", NOTICE, node, message, action)
-
-
-def _numbers(numbers: Sequence[int]) -> str:
-    noun = "shard" if len(numbers) == 1 else "shards"
-    return f"{noun} {', '.join(map(str, numbers))}"

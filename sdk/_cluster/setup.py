@@ -18,12 +18,37 @@ Notice = tuple[str, str, str, str]
 
 def setup_notices(cluster_view: Survey, now_ms: int) -> Iterator[Notice]:
     """Yield all notices. Nodes before 0.6.0 report no setup, and are left out."""
+    yield from _too_few_signers(cluster_view)
     for address in cluster_view.departed:
         message = f"{address} was asked, but its node has left the cluster."
         yield "nodes", address, message, NAME_OTHERS.capitalize()
     yield from _missing_fronts(cluster_view)
     yield from _missing_names(cluster_view)
     yield from _expiring_authority(cluster_view, now_ms)
+
+
+def _too_few_signers(cluster_view: Survey) -> Iterator[Notice]:
+    responding = cluster_view.responding
+    uses_tls = any(each.shown_to == "peers" for answer in responding for each in answer.report.certificates)
+    if not uses_tls or len(cluster_view.answers) < 2:
+        return
+    signers = [answer.node for answer in responding if answer.report.admits]
+    how = "set `peer_ca_key` there, and run `systemctl reload tallymqd`."
+    if len(signers) == 1:
+        (node,) = signers
+        message = f"Only {node} can sign certificates: without it, no node can join and no certificate is renewed."
+        yield "certificates", node, message, f"Copy the CA's key to a second node, {how}"
+    if len(responding) < len(cluster_view.answers):
+        # A silent node may have the key.
+        return
+    if not signers:
+        message = "No node can sign certificates: no node can join, and the cluster renews no certificate."
+        action = f"Unless that is intended, copy the CA's key to two voters of shard 0, {how}"
+        yield "certificates", cluster_view.cluster, message, action
+    elif (leader := cluster_view.leader(0)) and set(signers).isdisjoint(leader[1].voters):
+        message = "No voter of shard 0 can sign certificates: no node can join."
+        action = f"Copy the CA's key to two of {', '.join(leader[1].voters)}, {how}"
+        yield "certificates", cluster_view.cluster, message, action
 
 
 def _missing_fronts(cluster_view: Survey) -> Iterator[Notice]:

@@ -121,3 +121,9 @@ class Survey:
         return self.leader(number) or max(
             self.replicas(number), key=lambda pair: (pair[1].status.term, pair[1].status.majority_index)
         )
+
+
+def shards_text(numbers: Sequence[int]) -> str:
+    """Return "shard 1" or "shards 1, 2"."""
+    noun = "shard" if len(numbers) == 1 else "shards"
+    return f"{noun} {', '.join(map(str, numbers))}"

@@ -14,7 +14,8 @@ Internally, `_calls` runs a method, `_reading` turns a reply into a result, `_no
 `tallymq.memory.admin`.
 """
 
-from tallymq._cluster.health import Finding, ZoneLoss
+from tallymq._cluster.health import Finding
+from tallymq._cluster.zones import ZoneLoss
 from tallymq.admin.access import AccessKey, AuthStatus, Grant, PermissionCheck, User, UserKey
 from tallymq.admin.audit import AuditRecord
 from tallymq.admin.backups import Backup, BackupPruning, BackupRun
@@ -39,7 +40,15 @@ from tallymq.admin.cluster import (
 from tallymq.admin.connections import ClosedConnections, Connection, Connections
 from tallymq.admin.erasure import Erasure, NodeErasure
 from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, TablePruning, UncheckedRange
-from tallymq.admin.membership import Admission, ClusterSize, NodeChange, NodeOperation, PlanStep, ShardTransfer
+from tallymq.admin.membership import (
+    Admission,
+    ClusterSize,
+    NodeChange,
+    NodeOperation,
+    PlanStep,
+    ShardTransfer,
+    ZoneChange,
+)
 from tallymq.admin.messages import (
     DeadLetter,
     DeadLetterPosition,
@@ -167,6 +176,7 @@ __all__ = [
     "User",
     "UserKey",
     "Webhook",
+    "ZoneChange",
     "ZoneLoss",
     "new_webhook_secret",
 ]

@@ -9,9 +9,10 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Literal
 
-from tallymq._cluster.health import CHECKS, PROBLEM, Finding, Health, ZoneLoss, examine
+from tallymq._cluster.health import CHECKS, PROBLEM, Finding, Health, examine
 from tallymq._cluster.stopping import PROBE_GROUP, obstacles
 from tallymq._cluster.survey import Answer, Survey
+from tallymq._cluster.zones import ZoneLoss
 from tallymq.admin._calls import Caller, built, check_count, operation
 from tallymq.admin._nodes import ASK_S_MAX
 from tallymq.admin._reading import read, read_all, result

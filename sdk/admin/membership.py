@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import field
 from datetime import datetime
 from typing import Literal
@@ -16,7 +16,7 @@ from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, check_count, operation, optional_ms
 from tallymq.admin._reading import read, read_all, result
 from tallymq.admin.cluster import NodeStatus
-from tallymq.exceptions import TallyError
+from tallymq.exceptions import ConfigurationError, TallyError
 from tallymq.proto import admin_pb2 as pb
 from tallymq.types import Duration
 
@@ -45,6 +45,22 @@ class PlanStep:
     node: str
     shards: tuple[int, ...]
     text: str
+
+
+@result
+class ZoneChange:
+    """The effect of new zones.
+
+    Attributes:
+        steps: The moves of replicas that are left.
+        warnings: What is still at risk afterwards.
+
+    Example:
+        print(tally.admin.set_zones({"node-4": "room-2"}, dry_run=True).warnings)
+    """
+
+    steps: tuple[PlanStep, ...]
+    warnings: tuple[str, ...]
 
 
 @result
@@ -382,6 +398,32 @@ class MembershipOperations(Caller):
         request = built(pb.CancelOperationRequest, operation=number, dry_run=dry_run)
         reply = await self._call(request, pb.CancelOperationReply, timeout_s)
         return read(NodeChange, reply, token=None, join_command=None)
+
+    @operation
+    async def set_zones(
+        self, zones: Mapping[str, str], *, dry_run: bool = False, timeout_s: float | None = None
+    ) -> ZoneChange:
+        """Set the zones of nodes. The cluster then moves replicas to match. Safe to repeat.
+
+        Args:
+            zones: The zones by node; "" is none. Give all changes in one call, so that no replica moves twice.
+            dry_run: Only return the plan.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The plan. `resize_cluster(dry_run=True)` shows what is left of it.
+
+        Raises:
+            TallyError: A node is no member, a node operation is running, or the settings still decide a zone.
+
+        Example:
+            tally.admin.set_zones({"node-4": "room-2"})
+        """
+        if not isinstance(zones, Mapping):
+            raise ConfigurationError('zones must map nodes to zones, as in {"node-4": "room-2"}.')
+        pairs = [built(pb.NodeZone, node=node, zone=zone) for node, zone in zones.items()]
+        request = built(pb.SetZonesRequest, zones=pairs, dry_run=dry_run)
+        return read(ZoneChange, await self._call(request, pb.SetZonesReply, timeout_s))
 
     @operation
     async def drain_node(self, name: str, *, dry_run: bool = False, timeout_s: float | None = None) -> list[PlanStep]:

@@ -1,4 +1,4 @@
-"""`tallymq shard add`, `shard set-replication-factor`, `shard moves`, `node drain` and `node undrain`."""
+"""`tallymq shard add`, `shard set-replication-factor`, `shard moves`, `node set-zone`, `drain` and `undrain`."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import time
 
 import click
 
+from tallymq._base.formats import plain_text
 from tallymq.admin import ClusterSize
 from tallymq.cli.command import Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.failure import after_change
@@ -58,6 +59,36 @@ def moves(run: Run, waits: bool) -> None:
     _print_size(run, run.reader.resize_cluster(dry_run=True), waits=waits)
 
 
+@node.command(
+    "set-zone",
+    examples=("tallymq node set-zone node-4=east --dry-run", "tallymq node set-zone node-4=a node-5=b --yes"),
+)
+@click.argument("pairs", metavar="NAME=ZONE...", nargs=-1, required=True, type=valid_text)
+@change_options
+@pass_run
+def set_zone(run: Run, pairs: tuple[str, ...], dry_run: bool, yes: bool, waits: bool) -> None:
+    """Set the zones of nodes, and move replicas to match.
+
+    Give all changes in one command, so that no replica moves twice. NAME= removes a node's zone.
+    """
+    zones = _parse_zones(pairs)
+    change = run.reader.set_zones(zones, dry_run=True)
+    for warning in change.warnings:
+        run.printer.say(plain_text(warning))
+    if not dry_run:
+        if change.steps:
+            say_plan(run, change.steps)
+        confirm(f"Set the zone of {', '.join(zones)}?", yes=yes)
+        change = run.writer.set_zones(zones)
+        if waits:
+            with after_change("The zones are stored: `tallymq shard moves --wait` follows the replicas."):
+                _wait_for_moves(run, run.reader.resize_cluster(dry_run=True))
+    if run.printer.for_programs or (dry_run and change.steps):
+        print_plan(run.printer, item_of(change), change.steps)
+    else:
+        run.printer.heading("No replica would move." if dry_run else "The zones are set.")
+
+
 @node.command(examples=("tallymq node drain node-2 --dry-run", "tallymq node drain node-2 --yes"))
 @click.argument("name", type=valid_text)
 @dry_run_option
@@ -89,6 +120,17 @@ def undrain(run: Run, name: str) -> None:
     run.printer.one({"node": name, "drained": False, "steps": []}, DRAIN_COLUMNS)
 
 
+def _parse_zones(pairs: tuple[str, ...]) -> dict[str, str]:
+    zones: dict[str, str] = {}
+    for pair in pairs:
+        name, equals, zone = map(str.strip, pair.partition("="))
+        if not name or not equals:
+            raise click.UsageError(f"{pair!r} is not NAME=ZONE, as in node-4=east.")
+        if zones.setdefault(name, zone) != zone:
+            raise click.UsageError(f"{name} is given two zones.")
+    return zones
+
+
 def _resize(run: Run, question: str, *, dry_run: bool, yes: bool, waits: bool, **size: int) -> None:
     planned = run.reader.resize_cluster(dry_run=True, **size)
     if dry_run:
@@ -102,16 +144,22 @@ def _resize(run: Run, question: str, *, dry_run: bool, yes: bool, waits: bool, *
         _print_size(run, resized, waits=waits)
 
 
-def _print_size(run: Run, size: ClusterSize, *, waits: bool) -> None:
-    """Print the cluster's size and its remaining moves, if `waits` only once there are none."""
+def _wait_for_moves(run: Run, size: ClusterSize) -> ClusterSize:
     said = ""
-    while waits and size.steps:
+    while size.steps:
         shards = {number for step in size.steps for number in step.shards}
         nodes = ", ".join(sorted({step.node for step in size.steps}))
         if said != (progress := f"Moving replicas of {len(shards)} of {size.shard_count} shards, on {nodes}."):
             run.printer.say(said := progress)
         time.sleep(POLL_S)
         size = run.reader.resize_cluster(dry_run=True)
+    return size
+
+
+def _print_size(run: Run, size: ClusterSize, *, waits: bool) -> None:
+    """Print the cluster's size and its remaining moves, if `waits` only once there are none."""
+    if waits:
+        size = _wait_for_moves(run, size)
     item: Item = {"shards": size.shard_count, "replication_factor": size.replication_factor}
     if not run.printer.for_programs:
         run.printer.one(item, SIZE_COLUMNS)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.join_identity import join_identity
-from tallymq.service.bootstrap.names import SharedNames
+from tallymq.service.bootstrap.peer_setups import PeerSetups
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Authorizer
 from tallymq.service.core.admin.access.audit import AuditAdmin
@@ -14,6 +14,7 @@ from tallymq.service.core.admin.cluster.joining import JoinAdmin
 from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.nodes import NodeAdmin, ReportSources
 from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
+from tallymq.service.core.admin.cluster.zones import ZoneAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
@@ -51,14 +52,16 @@ class Administration:
         absences: Absences,
         group_lags: GroupLags,
         sources: ReportSources,
-        names: SharedNames,
+        setups: PeerSetups,
     ) -> None:
         identity, add, is_standalone = join_identity(settings), dispatcher.add, not settings.members
         self.groups = add(GroupAdmin(cluster, authorizer, consumers, group_lags))
         self.tenants = add(TenantAdmin(cluster, authorizer))
         self.nodes = add(NodeAdmin(cluster, authorizer, settings, group_lags, sources, can_sign=identity.can_sign))
-        self.membership = add(MembershipAdmin(cluster, identity, absences, is_standalone=is_standalone))
-        self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority, names.find))
+        self.membership = add(
+            MembershipAdmin(cluster, identity, absences, setups.configured_zones, is_standalone=is_standalone)
+        )
+        self.joining = add(JoinAdmin(cluster, authorizer, settings, identity, authority, setups.shared_names))
         add(self.groups.filter_claims)
         add(
             TopicAdmin(
@@ -78,4 +81,5 @@ class Administration:
         add(TransactionAdmin(cluster, authorizer, checks))
         add(AccessAdmin(cluster, authorizer, open_secrets(settings)))
         add(AuditAdmin(cluster, authorizer, settings.audit_kept_ms))
+        add(ZoneAdmin(cluster, setups.configured_zones, self.membership.signer_warning, is_standalone=is_standalone))
         add(ScalingAdmin(cluster, is_standalone=is_standalone))

@@ -10,7 +10,7 @@ from tallymq.proto import relay_pb2
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.reloading import Reloader
-from tallymq.service.bootstrap.names import SharedNames
+from tallymq.service.bootstrap.peer_setups import PeerSetups
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.controllers.quotas import Exchange
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
@@ -182,8 +182,8 @@ class Parts:
             expiry_ms=reloader.expiry_ms,
             setups=Setups(cluster, settings, reloader),
         )
-        names = SharedNames(cluster, sources.setups, self.rpc)
-        used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, names
+        setups = PeerSetups(cluster, sources.setups, self.rpc)
+        used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, setups
         admin = Administration(dispatcher, cluster, settings, self.access.authorizer, self.core.pools, authority, *used)
         self.events.leadership.subscribe(admin.groups.filter_claims.leadership)
         return admin

@@ -234,13 +234,29 @@ def test_values_within_their_thresholds_raise_no_problem() -> None:
 
 def test_the_only_node_that_can_sign_is_a_notice() -> None:
     whole = well()
-    for each in whole.answers[1:]:
-        each.report.admits = True
+    whole.answers[0].report.admits = False
     assert found(examine(whole, {}, NOW_MS)) == []
     whole.answers[1].report.admits = False
     assert found(examine(whole, {}, NOW_MS)) == [("certificates", "notice", "n3")]
-    del whole.answers[2].report.certificates[:]
+    for each in whole.answers:
+        del each.report.certificates[:]
     assert found(examine(whole, {}, NOW_MS)) == [], "without peer certificates, nothing is signed"
+
+
+def test_no_signer_is_a_notice_unless_a_silent_node_may_be_one() -> None:
+    whole = well()
+    for each in whole.answers:
+        each.report.admits = False
+    assert found(examine(whole, {}, NOW_MS)) == [("certificates", "notice", "tally")]
+    silence(whole, "n3")
+    assert "certificates" not in {each.check for each in examine(whole, {}, NOW_MS).findings}
+
+
+def test_signers_that_do_not_vote_in_shard_0_admit_nobody() -> None:
+    whole = well()
+    whole.answers[0].report.admits = False
+    whole.answers[0].shards[0].voters[:] = ["n1"]
+    assert ("certificates", "notice", "tally") in found(examine(whole, {}, NOW_MS))
 
 
 def test_two_silent_nodes_of_three_leave_no_majority() -> None:
@@ -249,8 +265,8 @@ def test_two_silent_nodes_of_three_leave_no_majority() -> None:
     assert found(examine(whole, {}, NOW_MS)) == [("nodes", "problem", "n2"), ("quorum", "problem", "shards 0, 1")]
     silence(whole, "n3")
     health = examine(whole, {}, NOW_MS)
-    assert found(health)[-1] == ("quorum", "problem", "shards 0, 1")
-    assert "Fewer than a majority" in health.findings[-1].message
+    assert found(health)[-2:] == [("quorum", "problem", "shards 0, 1"), ("certificates", "notice", "n1")]
+    assert "Fewer than a majority" in health.findings[-2].message
     assert health.spare_nodes == 0
 
 
@@ -388,6 +404,7 @@ def test_a_node_alone_is_a_notice_not_a_problem() -> None:
 def zoned(whole: Survey, *zones: str) -> Survey:
     for name, zone in zip(NAMES, zones, strict=True):
         whole.addresses[name].zone = zone
+        whole.addresses[name].stage = admin.NODE_STAGE_JOINED
     return whole
 
 
@@ -413,6 +430,22 @@ def test_a_machine_with_most_replicas_of_a_shard_is_its_single_point_of_failure(
         ("big", [], [1]),
         ("small", [], []),
     ]
+
+
+def test_a_node_without_a_zone_among_nodes_with_one_is_a_notice() -> None:
+    health = examine(zoned(well(), "a", "b", ""), {}, NOW_MS)
+    assert found(health) == [("zones", "notice", "n3")]
+    assert "tallymq node set-zone n3=ZONE" in health.findings[0].action
+
+
+def test_a_zone_in_the_settings_that_is_not_in_force_is_a_notice() -> None:
+    whole = zoned(well(), "a", "b", "c")
+    for each in whole.answers[:2]:
+        for node, zone in {"n1": "a", "n3": "d", "removed": "e"}.items():
+            each.report.setup.member_zones.add(node=node, zone=zone)
+    health = examine(whole, {}, NOW_MS)
+    assert found(health) == [("zones", "notice", "n3")]
+    assert "The settings of n1, n2 put n3 in zone d" in health.findings[0].message
 
 
 def test_nodes_in_different_zones_or_without_one_raise_no_notice() -> None:

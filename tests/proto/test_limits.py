@@ -33,7 +33,7 @@ from tallymq.proto.broker_logic.encoding import to_message
 from tallymq.proto.broker_logic.limits import RATE_MAX
 from tallymq.proto.credentials import CREDENTIAL_BYTES_MAX
 from tallymq.proto.refusals import BY_NAME
-from tallymq.raftlog.membership import VOTERS_MAX
+from tallymq.raftlog.membership import NODES_MAX, VOTERS_MAX
 from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN
 from tallymq.service.config import settings
 from tallymq.service.core import errors
@@ -221,6 +221,7 @@ def requested() -> set[str]:
 
 REQUESTED = requested()
 LIST_MAX = {
+    "SetZonesRequest.zones": NODES_MAX,
     "RedeliverMessagesRequest.offsets": validation.LIMIT_MAX,
     "Record.keys": batches.SEARCH_KEYS_MAX, "Record.headers": batches.HEADERS_MAX,
     "RecordBatch.records": validation.RECORDS_MAX, "BatchHeader.record_lengths": validation.RECORDS_MAX,
@@ -299,6 +300,7 @@ LENGTH_MAX = {
     "RemoveNodeRequest.node": validation.NODE_BYTES_MAX, "TransferShardRequest.node": validation.NODE_BYTES_MAX,
     "DrainNodeRequest.node": validation.NODE_BYTES_MAX, "UndrainNodeRequest.node": validation.NODE_BYTES_MAX,
     "ReplaceNodeRequest.node": validation.NODE_BYTES_MAX, "ReplaceNodeRequest.by": validation.NODE_BYTES_MAX,
+    "NodeZone.node": validation.NODE_BYTES_MAX, "NodeZone.zone": validation.ZONE_BYTES_MAX,
     "ReplaceNodeRequest.zone": validation.ZONE_BYTES_MAX,
 }  # fmt: skip
 BY_UNIT = {"name": validation.NAME_BYTES_MAX, "bits": validation.BITS_BYTES_MAX, "id": validation.ID_BYTES,

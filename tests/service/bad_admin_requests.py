@@ -180,6 +180,7 @@ def operations() -> Iterator[tuple[str, str, Make]]:
         yield "ReplaceNode", name, lambda _, text=text: A.ReplaceNodeRequest(node=text, by="n")
         yield "ReplaceNode", name, lambda _, text=text: A.ReplaceNodeRequest(node="n", by=text)
         yield "TransferShard", name, lambda _, text=text: A.TransferShardRequest(node=text)
+        yield "SetZones", name, lambda _, text=text: A.SetZonesRequest(zones=[{"node": text}])
         yield "DrainNode", name, lambda _, text=text: A.DrainNodeRequest(node=text)
         yield "UndrainNode", name, lambda _, text=text: A.UndrainNodeRequest(node=text)
     for lifetime_ms in (999, 604_800_001, (1 << 64) - 1):
@@ -187,6 +188,9 @@ def operations() -> Iterator[tuple[str, str, Make]]:
         yield "ReplaceNode", "OUT_OF_RANGE", lambda _, ms=lifetime_ms: replacing(token_lifetime_ms=ms)
     yield "AddNode", "TEXT_TOO_LONG", lambda _: A.AddNodeRequest(node="n", zone="z" * 64)
     yield "ReplaceNode", "TEXT_TOO_LONG", lambda _: replacing(zone="é" * 32)
+    yield "SetZones", "TEXT_TOO_LONG", lambda _: A.SetZonesRequest(zones=[{"node": "n", "zone": "z" * 64}])
+    yield "SetZones", "OUT_OF_RANGE", lambda _: A.SetZonesRequest(zones=[{"node": "n"}] * 33)
+    yield "SetZones", "MALFORMED_REQUEST", lambda _: A.SetZonesRequest(zones=[{"node": "n", "zone": z} for z in "ab"])
     yield "ResizeCluster", "OUT_OF_RANGE", lambda _: A.ResizeClusterRequest(shard_count=4_097)
     yield "EraseDeleted", "TEXT_TOO_LONG", lambda _: A.EraseDeletedRequest(erasure_id="e" * 65)
     yield "SyncShardTime", "OUT_OF_RANGE", lambda _: A.SyncShardTimeRequest(shard=4_096)

@@ -106,6 +106,7 @@ const (
 	Admin_TransferShard_FullMethodName          = "/tallymq.v1.Admin/TransferShard"
 	Admin_SyncShardTime_FullMethodName          = "/tallymq.v1.Admin/SyncShardTime"
 	Admin_ResizeCluster_FullMethodName          = "/tallymq.v1.Admin/ResizeCluster"
+	Admin_SetZones_FullMethodName               = "/tallymq.v1.Admin/SetZones"
 	Admin_DrainNode_FullMethodName              = "/tallymq.v1.Admin/DrainNode"
 	Admin_UndrainNode_FullMethodName            = "/tallymq.v1.Admin/UndrainNode"
 	Admin_ListOperations_FullMethodName         = "/tallymq.v1.Admin/ListOperations"
@@ -309,6 +310,8 @@ type AdminClient interface {
 	SyncShardTime(ctx context.Context, in *SyncShardTimeRequest, opts ...grpc.CallOption) (*SyncShardTimeReply, error)
 	// Adds shards or changes the replication factor.
 	ResizeCluster(ctx context.Context, in *ResizeClusterRequest, opts ...grpc.CallOption) (*ResizeClusterReply, error)
+	// Sets the zones of nodes.
+	SetZones(ctx context.Context, in *SetZonesRequest, opts ...grpc.CallOption) (*SetZonesReply, error)
 	// Keeps all leadership off a node, for maintenance.
 	DrainNode(ctx context.Context, in *DrainNodeRequest, opts ...grpc.CallOption) (*DrainNodeReply, error)
 	// Lets a drained node lead again.
@@ -1191,6 +1194,16 @@ func (c *adminClient) ResizeCluster(ctx context.Context, in *ResizeClusterReques
 	return out, nil
 }
 
+func (c *adminClient) SetZones(ctx context.Context, in *SetZonesRequest, opts ...grpc.CallOption) (*SetZonesReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetZonesReply)
+	err := c.cc.Invoke(ctx, Admin_SetZones_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *adminClient) DrainNode(ctx context.Context, in *DrainNodeRequest, opts ...grpc.CallOption) (*DrainNodeReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DrainNodeReply)
@@ -1491,6 +1504,8 @@ type AdminServer interface {
 	SyncShardTime(context.Context, *SyncShardTimeRequest) (*SyncShardTimeReply, error)
 	// Adds shards or changes the replication factor.
 	ResizeCluster(context.Context, *ResizeClusterRequest) (*ResizeClusterReply, error)
+	// Sets the zones of nodes.
+	SetZones(context.Context, *SetZonesRequest) (*SetZonesReply, error)
 	// Keeps all leadership off a node, for maintenance.
 	DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeReply, error)
 	// Lets a drained node lead again.
@@ -1777,6 +1792,9 @@ func (UnimplementedAdminServer) SyncShardTime(context.Context, *SyncShardTimeReq
 }
 func (UnimplementedAdminServer) ResizeCluster(context.Context, *ResizeClusterRequest) (*ResizeClusterReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ResizeCluster not implemented")
+}
+func (UnimplementedAdminServer) SetZones(context.Context, *SetZonesRequest) (*SetZonesReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetZones not implemented")
 }
 func (UnimplementedAdminServer) DrainNode(context.Context, *DrainNodeRequest) (*DrainNodeReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DrainNode not implemented")
@@ -3362,6 +3380,24 @@ func _Admin_ResizeCluster_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Admin_SetZones_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetZonesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).SetZones(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_SetZones_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).SetZones(ctx, req.(*SetZonesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Admin_DrainNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DrainNodeRequest)
 	if err := dec(in); err != nil {
@@ -3906,6 +3942,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ResizeCluster",
 			Handler:    _Admin_ResizeCluster_Handler,
+		},
+		{
+			MethodName: "SetZones",
+			Handler:    _Admin_SetZones_Handler,
 		},
 		{
 			MethodName: "DrainNode",

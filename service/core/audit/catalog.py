@@ -17,7 +17,7 @@ from tallymq.txn.model.types import TopicClass
 
 RECORDED = frozenset(
     {
-        *("name", "topic", "group", "queue", "node", "number", "by", "zone", "operator", "reason"),
+        *("name", "topic", "group", "queue", "node", "number", "by", "zone", "zones", "operator", "reason"),
         *("shard_count", "replication_factor", "erasure_id"),
         *("servers", "topics", "groups"),
         *("server", "address", "protocol", "user", "tenant", "client_id"),
@@ -39,6 +39,7 @@ _NAMED_VALUES: dict[str, Callable[[Any], str]] = {
     "topic_class": lambda value: TopicClass(value).name.lower(),
     "mode": lambda value: AuthMode(value).name.lower(),
     "grants": lambda grants: ",".join(f"{each.permission}:{each.kind}:{each.pattern}".rstrip(":") for each in grants),
+    "zones": lambda zones: ",".join(f"{each.node}:{_text(each.zone)}" for each in zones),
     "changes": lambda changes: ",".join(f"{name}:{value}" for name, value in changes.items()),
 }
 """How to show values that a use case has validated by the time it acts."""

@@ -13,6 +13,7 @@ from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
 from tallymq.service.core.admin.cluster.nodes import NodeAdmin
 from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
+from tallymq.service.core.admin.cluster.zones import ZoneAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, may_put_group, may_update_group
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
@@ -282,6 +283,9 @@ OPERATIONS = Table({
                   audit=Audit("node", "node")),
         Operation("admin.scaling.undrain_node", ScalingAdmin.undrain_node, METADATA, change_nodes,
                   audit=Audit("node", "node")),
+    ),
+    ZoneAdmin: (
+        Operation("admin.scaling.set_zones", ZoneAdmin.set_zones, METADATA, change_nodes, audit=Audit()),
     ),
     MembershipAdmin: (
         Operation("admin.operations.add_node", MembershipAdmin.add_node, METADATA, change_nodes,

@@ -29,6 +29,8 @@ from tallymq.service.core.admin.cluster.membership import MembershipAdmin
 from tallymq.service.core.admin.cluster.monitoring import MonitoringAdmin
 from tallymq.service.core.admin.cluster.nodes import NodeAdmin
 from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
+from tallymq.service.core.admin.cluster.setup import NodeZone
+from tallymq.service.core.admin.cluster.zones import ZoneAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
@@ -455,6 +457,11 @@ class Admin(AccessHandlers):
             replication_factor=size.replication_factor,
             steps=map(replies.step, size.steps),
         )
+
+    async def set_zones(self, request: pb.SetZonesRequest, principal: Principal) -> pb.SetZonesReply:
+        zones = [NodeZone(each.node, each.zone) for each in request.zones]
+        change = await self._call(ZoneAdmin.set_zones, principal, zones, dry_run=request.dry_run)
+        return pb.SetZonesReply(steps=map(replies.step, change.steps), warnings=change.warnings)
 
     async def drain_node(self, request: pb.DrainNodeRequest, principal: Principal) -> pb.DrainNodeReply:
         steps = await self._call(ScalingAdmin.drain_node, principal, request.node, dry_run=request.dry_run)

@@ -89,7 +89,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         shards=report.shards,
         shards_led=report.shards_led,
         admits=report.can_sign,
-        setup=None if report.setup is None else pb.NodeSetup(**vars(report.setup)),
+        setup=None if report.setup is None else pb.NodeSetup(**asdict(report.setup)),
         removed=report.removed,
         overload_stage=report.overload_stage,
         refuses_copies=report.rejects_new_replicas,

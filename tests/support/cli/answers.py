@@ -30,6 +30,7 @@ def shard(number: int, node: str) -> admin.ShardReport:
 def node_answer(node: str) -> Answer:
     report = admin.NodeReport(
         version="1.0",
+        admits=True,
         time_ms=NOW_MS,
         free_bytes=10 << 30,
         free_bytes_min=1 << 30,

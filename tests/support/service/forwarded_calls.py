@@ -1,6 +1,6 @@
 """The signatures of all calls that nodes and gateways forward to each other."""
 
-from tallymq.service.bootstrap import names, renewal, signing
+from tallymq.service.bootstrap import peer_setups, renewal, signing
 from tallymq.service.controllers import access
 from tallymq.service.controllers import quotas as exchange
 from tallymq.service.core.forwarding.codec import signature_of
@@ -11,7 +11,7 @@ SIGNATURES = {name: signature_of(row.handler) for name, row in BY_NAME.items()} 
     access.METHOD: access.SIGNATURE,
     renewal.METHOD: renewal.RENEW,
     signing.METHOD: signing.ANNOUNCE,
-    names.METHOD: names.DESCRIBE,
+    peer_setups.METHOD: peer_setups.DESCRIBE,
     directory.METHOD: directory.POLL,
     exchange.METHOD: exchange.SIGNATURE,
     sessions.HOLD: sessions.HOLD_SIGNATURE,

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from tallymq.proto.bounds import CLOCK_SKEW_MS_MAX
@@ -33,11 +33,11 @@ from tallymq.service.auth.join_identity import JoinIdentity
 from tallymq.service.auth.tokens import SECRET_BYTES, Token
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.cluster import plans
-from tallymq.service.core.admin.cluster.plans import Replicas, Step, StepKind
+from tallymq.service.core.admin.cluster.plans import ConfiguredZones, Replicas, Step, StepKind
 from tallymq.service.core.admin.cluster.topology import (
+    base_layout,
     declared_nodes_max,
     members_of,
-    next_layout,
     places_of,
     reachable_nodes,
 )
@@ -47,7 +47,7 @@ from tallymq.service.core.errors import Error, Refused, clipped, from_outcome
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.leaderless import Absences, leaderless_text
 from tallymq.service.core.queries.replica_queries import Members, members
-from tallymq.service.core.upgrade import is_supported, require_support, require_version
+from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn import machine
 from tallymq.txn.model import outcomes
 from tallymq.txn.model.answers import OperationInfo
@@ -62,7 +62,6 @@ from tallymq.txn.model.commands import (
     Entry,
     PutLayout,
 )
-from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.types import MACHINE_VERSION_14, NodeStage, OperationKind, OperationStage
 from tallymq.txn.model.versions import needs_more_nodes
 from tallymq.txn.queries import lookup
@@ -109,6 +108,7 @@ class MembershipAdmin:
         cluster: Cluster,
         identity: JoinIdentity,
         absences: Absences,
+        configured_zones: Callable[[], Awaitable[ConfiguredZones]],
         *,
         is_standalone: bool,
     ) -> None:
@@ -116,6 +116,7 @@ class MembershipAdmin:
         self.identity = identity
         """The server replaces it when the peer certificate is reloaded."""
         self._absences = absences
+        self._configured_zones = configured_zones
         self._is_standalone = is_standalone
 
     async def add_node(
@@ -125,6 +126,7 @@ class MembershipAdmin:
         check_node_name(node, "node")
         check_text(zone, 0, ZONE_BYTES_MAX, "zone")
         _check_lifetime(token_lifetime_ms)
+        configured = await self._configured_zones()
         await self._cluster.catch_up(self._cluster.metadata)
         token, expires_ms = self._issue_token(node, token_lifetime_ms)
         nodes_max = declared_nodes_max(self._cluster, len(self._registered()) + 1)
@@ -137,18 +139,19 @@ class MembershipAdmin:
             self._cluster.require_known(self._cluster.metadata, command)
         if nodes_max > NODES_MAX_VERSION_9:
             require_support(self._cluster, self._cluster.metadata)
-        steps = self._plan(replicas, adding=node, zone=zone)
+        steps = self._plan(replicas, configured, adding=node, zone=zone)
         return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command), token.text)
 
     async def remove_node(self, principal: Principal, node: str, *, dry_run: bool = False) -> MembershipChange:
         """Start removing a node, unless a shard would lose its quorum."""
         check_node_name(node, "node")
+        configured = await self._configured_zones()
         await self._cluster.catch_up(self._cluster.metadata)
         command = BeginRemove(node, principal.name)
         replicas = await self._replicas(removing=node)
         self._check_begin(command, replicas)
         plans.check_removal(node, replicas, reachable_nodes(self._cluster))
-        steps = self._plan(replicas, removing=node)
+        steps = self._plan(replicas, configured, removing=node)
         return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command))
 
     async def replace_node(
@@ -166,6 +169,7 @@ class MembershipAdmin:
         check_node_name(by, "by")
         check_text(zone, 0, ZONE_BYTES_MAX, "zone")
         _check_lifetime(token_lifetime_ms)
+        configured = await self._configured_zones()
         await self._cluster.catch_up(self._cluster.metadata)
         known = lookup.node(self._cluster.metadata.view, node)
         zone = zone or (known.zone if known is not None else "")
@@ -175,7 +179,7 @@ class MembershipAdmin:
         self._check_begin(command, replicas)
         plans.check_replacement(node, by, replicas, reachable_nodes(self._cluster))
         self._check_signers(without=node if node == by or node not in reachable_nodes(self._cluster) else "")
-        steps = self._plan(replicas, adding=by, removing=node, zone=zone)
+        steps = self._plan(replicas, configured, adding=by, removing=node, zone=zone)
         return MembershipChange(steps) if dry_run else MembershipChange(steps, await self._begin(command), token.text)
 
     async def transfer_shard(
@@ -253,6 +257,12 @@ class MembershipAdmin:
             await self._cluster.require(self._cluster.metadata, command)
         return MembershipChange(steps, self._operation(number))
 
+    def signer_warning(self, voters: frozenset[str], joining: str = "") -> str:
+        """Return a warning if too few of these future voters of the metadata shard can sign, or else ""."""
+        if not self.identity.needs_certificate:
+            return ""
+        return plans.signer_warning(voters, self._signers(voters - {joining}), joining)
+
     def _check_begin(self, command: Command, replicas: Sequence[Replicas]) -> None:
         """Raise Refused if a node with replicas is not registered yet, or if the state machine rejects the command."""
         missing = frozenset[str]().union(*(each.nodes for each in replicas)) - self._registered()
@@ -286,23 +296,8 @@ class MembershipAdmin:
         nodes = lookup.nodes(self._cluster.metadata.view)
         return frozenset(node.name for node in nodes if node.stage is not NodeStage.REMOVED)
 
-    def _base_layout(self) -> Layout:
-        """Return the layout that the running operation started from, or that the next one would.
-
-        It holds the placement from before the operation. Replicas move as little as possible from there, and a
-        cancellation leads back to it.
-        """
-        cluster, metadata = self._cluster, self._cluster.metadata
-        is_needed = cluster.layout.version or not cluster.is_fully_replicated
-        if not is_needed or lookup.running_operation(metadata.view) or not is_supported(cluster, metadata):
-            return cluster.layout
-        places = places_of(lookup.nodes(metadata.view))
-        return next_layout(cluster, places, len(cluster.shards), cluster.replication_factor)
-
     async def _begin(self, command: Command) -> Operation:
-        if (layout := self._base_layout()) != self._cluster.layout:
-            await require_version(self._cluster, self._cluster.metadata)
-            await self._cluster.require(self._cluster.metadata, PutLayout(layout, ()))
+        await store_base_layout(self._cluster)
         begun = await self._cluster.require(self._cluster.metadata, command)
         assert isinstance(begun, outcomes.OperationBegun)
         return self._operation(begun.operation)
@@ -335,7 +330,7 @@ class MembershipAdmin:
     def _desired(self, *, adding: str, removing: str, zone: str = "") -> dict[int, DesiredMembers]:
         """Return each shard's desired members after adding one node, in `zone` if given, and removing another."""
         places = places_of(lookup.nodes(self._cluster.metadata.view), adding=adding, removing=removing, zone=zone)
-        layout = self._base_layout()
+        layout = base_layout(self._cluster)
         return {number: members_of(self._cluster, layout, places, number) for number in self._cluster.shards}
 
     def _unhealthy_text(self) -> str:
@@ -355,7 +350,7 @@ class MembershipAdmin:
         found = lookup.operation(self._cluster.metadata.view, number)
         assert found is not None, "the state machine has just accepted the cancellation"
         removing, adding = _nodes_to_undo(found)
-        steps = self._plan(replicas, adding=adding, removing=removing, joins=False)
+        steps = self._plan(replicas, configured={}, adding=adding, removing=removing, joins=False)
         full = self._cluster.nodes_low_on_space() - {adding} if removing else set()
         for step in steps:
             if step.node in full and step.kind is StepKind.ADD_LEARNER:
@@ -365,7 +360,14 @@ class MembershipAdmin:
         return steps
 
     def _plan(
-        self, replicas: Sequence[Replicas], *, adding: str = "", removing: str = "", zone: str = "", joins: bool = True
+        self,
+        replicas: Sequence[Replicas],
+        configured: ConfiguredZones,
+        *,
+        adding: str = "",
+        removing: str = "",
+        zone: str = "",
+        joins: bool = True,
     ) -> list[Step]:
         """Return the steps of adding one node and removing another. `joins`: the added node must join first."""
         desired = self._desired(adding=adding, removing=removing, zone=zone)
@@ -373,10 +375,11 @@ class MembershipAdmin:
         steps = plans.to_reach(replicas, desired, joining=joining, emptied=emptied)
         voters = desired[METADATA_SHARD].voters
         warnings = [plans.redundancy_warning(voters)] if removing and not adding else []
-        if self.identity.needs_certificate:
-            warnings.append(plans.signer_warning(voters, self._signers(voters - {joining}), joining))
+        warnings.append(self.signer_warning(voters, joining))
+        places = places_of(lookup.nodes(self._cluster.metadata.view), adding=adding, removing=removing, zone=zone)
+        warnings += plans.zone_warnings(places, desired, configured, joining)
         if steps:
-            steps[-1].text = " ".join(filter(None, (steps[-1].text, *warnings)))
+            steps[-1].text = clipped(" ".join(filter(None, (steps[-1].text, *warnings))), TEXT_BYTES_MAX)
         return steps
 
     async def _transfer(self, shard: Shard, node: str) -> None:
@@ -418,6 +421,20 @@ def check_applies(shard: Shard, command: Command) -> None:
     (result,), _ = machine.apply(shard.view, Entry(shard.last_index + 1, shard.clock_ms, (command,)))
     if isinstance(result, outcomes.Rejection):
         raise from_outcome(result)
+
+
+async def store_base_layout(cluster: Cluster) -> None:
+    """Store the present placement, before the nodes or their zones change."""
+    if (layout := base_layout(cluster)) != cluster.layout:
+        await require_version(cluster, cluster.metadata)
+        await cluster.require(cluster.metadata, PutLayout(layout, ()))
+
+
+async def all_replicas(cluster: Cluster) -> list[Replicas]:
+    """Return the members of every shard. Raises Refused unless this node leads the metadata shard."""
+    await cluster.catch_up(cluster.metadata)
+    answers = await cluster.query_all(members, [*cluster.shards.values()])
+    return [replicas_of(cluster.shards[number], now) for number, now in sorted(answers.items())]
 
 
 def replicas_of(shard: Shard, now: Members) -> Replicas:

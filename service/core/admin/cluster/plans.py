@@ -11,12 +11,16 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
+from tallymq.proto.zones import ignored_zones, missing_zones, stopped_shards
 from tallymq.raftlog.membership import VOTERS_MAX
-from tallymq.raftlog.node.placement import DesiredMembers
+from tallymq.raftlog.node.placement import DesiredMembers, NodePlace
 from tallymq.service.core.errors import SHARDS_NAMED_MAX, Error, Refused
 
 SIGNERS_MIN = 2
 """With fewer, the loss of one node can leave no node that could admit its replacement."""
+
+ConfiguredZones = Mapping[str, Mapping[str, str]]
+"""For each node, the zones that its settings give the members."""
 
 
 class StepKind(Enum):
@@ -114,6 +118,27 @@ def signer_warning(voters: frozenset[str], signers: Sequence[str], joining: str)
     if candidates := sorted(voters - {*signers, joining}):
         warning += f" To make {' or '.join(candidates)} a signer, set `peer_ca_key` there and send the node SIGHUP."
     return warning
+
+
+def zone_warnings(
+    places: Sequence[NodePlace], desired: Mapping[int, DesiredMembers], configured: ConfiguredZones, joining: str = ""
+) -> list[str]:
+    """Return warnings about the zones after a change: missing ones, those that shards depend on, and ignored ones."""
+    zones = {place.name: place.zone for place in places}
+    warnings = []
+    for each in missing_zones(zones):
+        action = "Give it one with --zone." if each.subject == joining else each.action
+        warnings.append(f"Warning: {each.message} {action}")
+    voters = {number: each.voters for number, each in desired.items()}
+    names = sorted(set(zones.values()) - {""})
+    # Nobody expects a cluster to survive its only zone.
+    for name in names if len(names) > 1 else ():
+        nodes = [node for node, zone in zones.items() if zone == name]
+        if len(nodes) > 1 and (stopped := stopped_shards(voters, nodes)):
+            warnings.append(
+                f"Warning: The loss of zone {name} would stop {_shards(stopped)}. Add nodes in other zones."
+            )
+    return warnings + [f"Warning: {each.message} {each.action}" for each in ignored_zones(zones, configured)]
 
 
 def check_removal(node: str, shards: Sequence[Replicas], reachable: Collection[str]) -> None:

@@ -17,12 +17,11 @@ from tallymq.raftlog.node.placement import REPLICATION_FACTOR_MIN, NodePlace
 from tallymq.raftlog.settings import METADATA_SHARD, SHARDS_MAX
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.cluster import plans
-from tallymq.service.core.admin.cluster.membership import check_applies, replicas_of
-from tallymq.service.core.admin.cluster.plans import Replicas, Step
+from tallymq.service.core.admin.cluster.membership import all_replicas, check_applies
+from tallymq.service.core.admin.cluster.plans import Step
 from tallymq.service.core.admin.cluster.topology import members_of, next_layout, places_of, reachable_nodes
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
-from tallymq.service.core.queries.replica_queries import members
 from tallymq.service.core.queries.watching import wait_until
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.commands import PutLayout
@@ -56,7 +55,7 @@ class ScalingAdmin:
         check_range(shard_count, 1, SHARDS_MAX, "shard_count", zero=True)
         check_range(replication_factor, REPLICATION_FACTOR_MIN, VOTERS_MAX, "replication_factor", zero=True)
         cluster = self._cluster
-        replicas = await self._replicas()
+        replicas = await all_replicas(cluster)
         present, places, layout = len(cluster.shards), self._places(), cluster.layout
         shard_count, replication_factor = shard_count or present, replication_factor or cluster.replication_factor
         if shard_count < present:
@@ -79,7 +78,7 @@ class ScalingAdmin:
         """Keep all leadership off a node. Return once it leads nothing and can be stopped without an outage."""
         check_node_name(node, "node")
         cluster = self._cluster
-        replicas = await self._replicas()
+        replicas = await all_replicas(cluster)
         self._check_member(node)
         drained = {*cluster.layout.drained, node}
         steps = plans.to_drain(node, replicas, reachable_nodes(cluster) - drained)
@@ -123,13 +122,6 @@ class ScalingAdmin:
                 Error.NODE_UNREACHABLE, f"shard {number} would have no quorum without {', '.join(sorted(down))}"
             )
         return AddedShard(number, first_entry(bound[node] for node in voters))
-
-    async def _replicas(self) -> list[Replicas]:
-        """Return the members of every shard. Raises Refused unless this node leads the metadata shard."""
-        cluster = self._cluster
-        await cluster.catch_up(cluster.metadata)
-        answers = await cluster.query_all(members, [*cluster.shards.values()])
-        return [replicas_of(cluster.shards[number], now) for number, now in sorted(answers.items())]
 
     def _places(self) -> list[NodePlace]:
         metadata = self._cluster.metadata

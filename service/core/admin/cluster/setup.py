@@ -25,6 +25,14 @@ _ALWAYS_STATED = frozenset({"cluster", "data", "listen", "listen_peers"})
 
 
 @dataclass(frozen=True)
+class NodeZone:
+    """A node and its zone."""
+
+    node: str
+    zone: str
+
+
+@dataclass(frozen=True)
 class NodeSetup:
     """The fields are those of `NodeSetup` in proto/admin.proto."""
 
@@ -34,6 +42,7 @@ class NodeSetup:
     authority_end_time_ms: int
     former_addresses: Sequence[str]
     settings: str = ""
+    member_zones: Sequence[NodeZone] = ()
 
 
 class Setups:
@@ -59,6 +68,7 @@ class Setups:
             http_hosts=sorted(set(settings.http_hosts) - of_nodes)[:NAMES_MAX],
             authority_end_time_ms=self._reloader.expiry_ms.get("peer_ca", 0),
             former_addresses=self._former_addresses(registered),
+            member_zones=[NodeZone(member.node, member.zone) for member in settings.members if member.zone],
         )
 
     def inherited_settings(self) -> str:

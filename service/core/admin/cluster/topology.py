@@ -13,10 +13,12 @@ from tallymq.raftlog.node.rebalancing import rebalance
 from tallymq.raftlog.settings import METADATA_SHARD
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.upgrade import is_supported
 from tallymq.txn.model.answers import NodeInfo
 from tallymq.txn.model.commands import NODES_MAX_VERSION_9
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.model.types import NodeStage
+from tallymq.txn.queries import lookup
 
 MEMBERS = (NodeStage.JOINED, NodeStage.LEAVING)
 """The stages of nodes that have replicas or are about to get them."""
@@ -73,6 +75,20 @@ def next_layout(cluster: Cluster, places: Sequence[NodePlace], shard_count: int,
     nodes = tuple(zones)
     packed = tuple(bytes(sorted(map(nodes.index, each))) for each in voters)
     return replace(layout, replication_factor=replication_factor, nodes=nodes, zones=(*zones.values(),), voters=packed)
+
+
+def base_layout(cluster: Cluster) -> Layout:
+    """Return the layout that the running operation started from, or that the next change of the nodes would.
+
+    It holds the placement from before the change. Replicas move as little as possible from there, and a cancellation
+    leads back to it.
+    """
+    metadata = cluster.metadata
+    is_needed = cluster.layout.version or not cluster.is_fully_replicated
+    if not is_needed or lookup.running_operation(metadata.view) or not is_supported(cluster, metadata):
+        return cluster.layout
+    places = places_of(lookup.nodes(metadata.view))
+    return next_layout(cluster, places, len(cluster.shards), cluster.replication_factor)
 
 
 def reachable_nodes(cluster: Cluster) -> frozenset[str]:
