@@ -209,15 +209,15 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql packaging")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
-	@$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql))
+	@$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql packaging))
 endif
 
 soak-tests: .venv/installed
-	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql' --durations 12 \
+	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_packaging' --durations 12 \
 		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
 
 # The oldest drivers and the agents are compiled for the Python of .venv.
@@ -238,6 +238,20 @@ build/mysql/bin/mysqld:
 soak-mysql: mysqlclient build/mysql/bin/mysqld
 	@$(PYTEST) -m needs_mysql
 	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_slips.py tests/sdk/inbox/test_hidden_rows.py
+
+build/kubernetes/bin/kube-apiserver:
+	@micromamba create -y -q -p '$(CURDIR)/build/kubernetes' -c conda-forge kubernetes-client kubernetes-server etcd
+
+# The script writes this file last.
+build/base-image/etc/pip.conf: tests/deployment/base_image.sh constraints.txt
+	@hash buildah debootstrap || apt-get install -y -qq --no-install-recommends buildah debootstrap
+	@rm -rf build/base-image
+	@tests/deployment/base_image.sh build/base-image
+
+# Needs root, on Debian.
+.PHONY: soak-packaging
+soak-packaging: .venv/installed build/kubernetes/bin/kube-apiserver build/base-image/etc/pip.conf
+	@$(PYTEST) -m needs_packaging tests/deployment
 
 soak-fuzz:
 	@$(MAKE) --no-print-directory fuzz EXECUTIONS=$(or $(EXECUTIONS),20000)

@@ -59,6 +59,13 @@ def missing_rclone() -> str | None:
     return None if found else "needs rclone 1.65 or later"
 
 
+def missing_packaging() -> str | None:
+    """Check for buildah, a base image and an API server."""
+    files = ("build/base-image/etc/pip.conf", "build/kubernetes/bin/kube-apiserver")
+    found = find_program("buildah") and all((ROOT / name).exists() for name in files)
+    return None if found else "needs `make soak PARTS=packaging`"
+
+
 def missing_fork() -> str | None:
     """Check for os.fork."""
     return None if hasattr(os, "fork") else "needs an operating system that forks"
@@ -97,6 +104,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_compose": lambda: missing_program("docker-compose"),
     "needs_actionlint": lambda: missing_program("actionlint"),
     "needs_helm": lambda: missing_program("helm"),
+    "needs_packaging": missing_packaging,
     "needs_pgbouncer": lambda: missing_program("pgbouncer"),
     "needs_chromium": lambda: missing_program("chromium"),
     "needs_curl": lambda: missing_program("curl") or missing_program("jq"),

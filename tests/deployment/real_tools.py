@@ -1,0 +1,108 @@
+"""The image under buildah, and the chart on an API server. Each function runs in namespaces of its own."""
+
+import json
+import os
+import re
+import secrets
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.deployment.files import ALL_VALUES, CHART, DOCKERFILE, NAMESPACE, POD_VALUES, ROOT, TIMEOUT_S, output_of
+from tests.support.waiting import wait_for
+
+BUILD_S = 1_500
+RETRY_S = 1
+API_SERVER = "https://127.0.0.1:6443"
+
+
+def attempt(*command, stdin=""):
+    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=BUILD_S)
+
+
+def run(*command, stdin=""):
+    return output_of(attempt(*command, stdin=stdin)).strip()
+
+
+def start(name, *command):
+    """Start a server, which ends with the namespace."""
+    with Path(f"{name}.log").open("w") as log:
+        subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+
+
+def image(folder):
+    os.environ["BUILDAH_ISOLATION"] = "chroot"
+    # The storage, which takes some gigabytes, ends with the namespace too.
+    storage = folder / "storage"
+    storage.mkdir()
+    run("mount", "-t", "tmpfs", "tmpfs", storage)
+    buildah = ("buildah", "--root", storage / "root", "--runroot", storage / "run", "--storage-driver", "vfs")
+    (base_name,) = set(re.findall(r"^FROM (\S+)", DOCKERFILE.read_text(), re.MULTILINE))
+    base = run(*buildah, "from", "scratch")
+    run(*buildah, "add", base, ROOT / "build/base-image", "/")
+    run(*buildah, "config", "--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin", base)
+    run(*buildah, "commit", "--rm", "--format", "docker", base, base_name)
+    run(*buildah, "bud", "--pull-never", "--format", "docker", "-f", DOCKERFILE, "-t", "tallymq", ROOT)
+
+    config = json.loads(run(*buildah, "inspect", "--type", "image", "tallymq"))["Docker"]["config"]
+    inside = (*buildah, "run", "--cap-drop", "ALL", run(*buildah, "from", "--pull-never", "tallymq"), "--")
+    assert run(*inside, "id", "-u") == "10001"
+    start("node", *inside, *config["Entrypoint"], "--insecure")
+    _, *health_check = config["Healthcheck"]["Test"]
+    wait_for("the health check", lambda: attempt(*inside, *health_check).returncode == 0, TIMEOUT_S, RETRY_S)
+    run(*inside, "tallymq", "topic", "create", "orders")
+    run(*inside, "tallymq", "message", "publish", "orders", "first-order")
+    assert "first-order" in run(*inside, "tallymq", "message", "tail", "orders")
+
+
+def start_api_server(folder):
+    os.environ["PATH"] = f"{ROOT}/build/kubernetes/bin:{os.environ['PATH']}"
+    os.environ["KUBECONFIG"] = str(folder / "config")
+    os.environ["KUBECACHEDIR"] = str(folder / "cache")
+    token = secrets.token_hex()
+    Path("tokens.csv").write_text(f"{token},admin,1,system:masters\n")
+    run("openssl", "genrsa", "-out", "accounts.key", "2048")
+    # The server refuses to advertise a loopback address.
+    run("ip", "address", "add", "10.76.0.1/32", "dev", "lo")
+    options = {
+        "etcd-servers": "http://127.0.0.1:2379",
+        "bind-address": "127.0.0.1",
+        "advertise-address": "10.76.0.1",
+        "cert-dir": folder,
+        "token-auth-file": "tokens.csv",
+        "service-account-key-file": "accounts.key",
+        "service-account-signing-key-file": "accounts.key",
+        "service-account-issuer": API_SERVER,
+        "service-cluster-ip-range": "10.96.0.0/24",
+    }
+    start("etcd", "etcd")
+    start("api-server", "kube-apiserver", *(f"--{name}={value}" for name, value in options.items()))
+    run("kubectl", "config", "set-cluster", "test", "--server", API_SERVER, "--certificate-authority", "apiserver.crt")
+    run("kubectl", "config", "set-credentials", "test", "--token", token)
+    run("kubectl", "config", "set-context", "test", "--cluster", "test", "--user", "test", "--namespace", NAMESPACE)
+    run("kubectl", "config", "use-context", "test")
+    wait_for(
+        "the API server", lambda: attempt("kubectl", "get", "--raw", "/readyz").returncode == 0, TIMEOUT_S, RETRY_S
+    )
+
+
+def chart(folder):
+    start_api_server(folder)
+    run("kubectl", "create", "namespace", NAMESPACE)
+    run("kubectl", "label", "namespace", NAMESPACE, "pod-security.kubernetes.io/warn=restricted")
+    # The server lacks the Prometheus Operator's kinds.
+    values = (*ALL_VALUES, "--set", "serviceMonitor.enabled=false")
+    for more in ((), POD_VALUES, ("--set", "tls.enabled=false")):
+        objects = run("helm", "template", "tallymq", CHART, *values, *more)
+        run("kubectl", "apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f-", stdin=objects)
+    run("helm", "install", "tallymq", CHART, *values)
+    # Nothing here would run the hook's pod. The server rejects an upgrade that changes an immutable field.
+    run("helm", "upgrade", "tallymq", CHART, "--no-hooks", "--reuse-values", *POD_VALUES)
+    stored = json.loads(run("kubectl", "get", "statefulset", "tallymq", "-o", "json"))
+    assert stored["spec"]["template"]["spec"]["priorityClassName"] == "urgent"
+
+
+if __name__ == "__main__":
+    assert os.getpid() == 1, "it changes networks and mounts: run it through test_real_tools.py"
+    run("ip", "link", "set", "lo", "up")
+    globals()[sys.argv[1]](Path.cwd())

@@ -1,0 +1,19 @@
+"""buildah builds an image that works, and a real kube-apiserver accepts the chart."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.deployment.files import ROOT
+from tests.support.network import ISOLATED
+
+pytestmark = [pytest.mark.soak, pytest.mark.needs_root, pytest.mark.needs_helm, pytest.mark.needs_packaging]
+
+
+@pytest.mark.parametrize("subject", ["image", "chart"])
+def test_the_real_tool_accepts_it(subject, tmp_path):
+    command = [*ISOLATED, sys.executable, "-P", "-m", "tests.deployment.real_tools", subject]
+    ran = subprocess.run(command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=1_800, check=False)
+    assert ran.returncode == 0, "\n".join(f"{log.name}:\n{log.read_text()[-2_000:]}" for log in tmp_path.glob("*.log"))
