@@ -2,11 +2,15 @@ import { randomUUID } from "node:crypto";
 import { Broker } from "./broker/broker.js";
 import { declareTopic, requireOrder } from "./broker/topics.js";
 import type { Outgoing } from "./common/encoding.js";
+import { hasDatabase } from "./common/no-database.js";
 import type { Problems } from "./common/problems.js";
 import type { Settings, Subscription } from "./common/settings.js";
-import { abortable, now, within } from "./common/time.js";
+import { abortable, now, sleep, within } from "./common/time.js";
+import type { Tracing } from "./common/tracing.js";
+import { type Applier, atLeastOnce } from "./receiving/applier.js";
 import { Consumer } from "./receiving/consumer.js";
 import { Gate } from "./receiving/gate.js";
+import { InboxApplier } from "./receiving/inbox-applier.js";
 import { HalfMessages } from "./sending/halves.js";
 import { Home } from "./sending/home.js";
 import { Publisher, type Write } from "./sending/publisher.js";
@@ -16,10 +20,18 @@ import { sql } from "./tables/sql.js";
 
 /** What a shutdown has for its last calls, even if handlers have used all of its time. */
 const LAST_CALLS_MS = 2_000;
+/** Without `failFast`, a broker that is up gets this time, so that the first publish finds its topic. */
+const START_WAIT_MS = 2_000;
+const RETRY_MS = 500;
+const PING_MS = 3_000;
+const STARTING = "Starting on the broker";
+const PINGING = "Reaching the broker";
 
 /** A started client, with a broker or with the test mode in its place. */
 export interface Engine<Tx> {
-  readonly publisher: Publisher<Tx>;
+  /** Undefined without a database. */
+  readonly publisher: Publisher<Tx> | undefined;
+  readonly consumers: readonly Pick<Consumer<Tx>, "running" | "blockage">[];
   /** Fails for a missing table, topic or grant. No handler runs yet. */
   verify(subscriptions: readonly Subscription<Tx>[]): Promise<void>;
   subscribe(subscription: Subscription<Tx>): void;
@@ -27,76 +39,155 @@ export interface Engine<Tx> {
   close(timeoutMs: number): Promise<void>;
 }
 
+/** The parts that only a client with a database has. */
+interface Transactional<Tx> {
+  readonly database: Database<Tx>;
+  readonly publisher: Publisher<Tx>;
+  readonly halves: HalfMessages;
+}
+
 /** Connects the senders and consumers to the broker, and stops them in the right order. */
 export class BrokerEngine<Tx> implements Engine<Tx> {
-  readonly publisher: Publisher<Tx>;
   readonly #broker: Broker;
-  readonly #halves: HalfMessages;
+  readonly #transactional: Transactional<Tx> | undefined;
   readonly #gate: Gate;
   readonly #consumers = new Map<Subscription<Tx>, Consumer<Tx>>();
   readonly #stopped = new AbortController();
   readonly #loops: Promise<void>;
+  /** Resolves once the declared topics exist, or the client has stopped. */
+  #declared = Promise.resolve();
+  #hasWarnedOfPool = false;
 
   private constructor(
     private readonly settings: Settings<Tx>,
-    private readonly database: Database<Tx>,
-    home: Home,
     private readonly problems: Problems,
+    private readonly tracing: Tracing,
+    opened?: { database: Database<Tx>; home: Home },
   ) {
-    this.#broker = new Broker(settings);
-    this.#halves = new HalfMessages(settings, this.#broker, database, home, problems);
-    this.#gate = new Gate(settings.poolSize);
-    const write: Write =
-      settings.mode === "relay"
-        ? (anchor, message, derivedFrom) => anchor.insertForRelay(message, derivedFrom)
-        : (...publish) => this.#halves.write(...publish);
-    this.publisher = new Publisher(database, write, problems);
-    // These also run for the relay, since half messages may be left from before a change of mode.
-    this.#loops = this.#halves.runUntil(this.#stopped.signal);
+    this.#broker = new Broker(settings, problems);
+    this.#transactional = opened && this.#buildTransactional(opened.database, opened.home);
+    // Handlers leave one connection of the pool free.
+    this.#gate = new Gate(opened ? Math.max(1, settings.poolSize - 1) : Infinity);
+    // The loops also run for the relay, since half messages may be left from before a change of mode.
+    this.#loops = this.#transactional?.halves.runUntil(this.#stopped.signal) ?? this.#pingUntilStopped();
   }
 
-  static async open<Tx>(settings: Settings<Tx>, problems: Problems): Promise<BrokerEngine<Tx>> {
+  static async open<Tx>(settings: Settings<Tx>, problems: Problems, tracing: Tracing): Promise<BrokerEngine<Tx>> {
+    if (!hasDatabase(settings)) return new BrokerEngine(settings, problems, tracing);
+    if (settings.database.startWarning) problems.log("warn", settings.database.startWarning);
     const database = await Database.open(settings.database);
     const tables = settings.mode === "relay" ? sql`tallymq_txn, tallymq_messages` : sql`tallymq_txn`;
     await database.transaction((db) => requireTables(db, tables));
-    return new BrokerEngine(settings, database, await Home.open(database), problems);
+    return new BrokerEngine(settings, problems, tracing, { database, home: await Home.open(database) });
+  }
+
+  get publisher(): Publisher<Tx> | undefined {
+    return this.#transactional?.publisher;
+  }
+
+  get consumers(): Consumer<Tx>[] {
+    return [...this.#consumers.values()];
   }
 
   async verify(subscriptions: readonly Subscription<Tx>[]): Promise<void> {
-    // Any call shows a wrong address, certificate or token. A sender through the relay can start without a broker.
-    if (this.settings.mode === "half") await this.#broker.call("ListTopics", { limit: 1 });
-    for (const topic of this.settings.topics) await declareTopic(this.#broker, topic);
-    for (const { topic, order } of subscriptions) if (order) await requireOrder(this.#broker, topic, order);
-    for (const subscription of subscriptions) await this.#consumerOf(subscription).verify();
+    for (const subscription of subscriptions) await this.#consumerOf(subscription).verifyDatabase();
+    if (this.settings.failFast) {
+      await this.#declare(subscriptions);
+      for (const subscription of subscriptions) await this.#consumerOf(subscription).verifyBroker();
+    } else {
+      this.#declared = this.#declareEventually(subscriptions);
+      await within(START_WAIT_MS, this.#declared);
+    }
   }
 
   subscribe(subscription: Subscription<Tx>): void {
-    this.#consumerOf(subscription).run();
+    const consumer = this.#consumerOf(subscription);
+    this.#warnOfSmallPool();
+    void this.#declared.then(() => consumer.run());
   }
 
   async send(message: Outgoing, signal?: AbortSignal): Promise<string> {
-    const call = this.#broker.call("Send", { messages: [message], requestId: randomUUID() }, 0, signal);
+    const call = this.#broker.publish("Send", { messages: [message], requestId: randomUUID() }, signal);
     const { messageIds } = await abortable(call, signal);
     return messageIds[0] as string;
   }
 
   async close(timeoutMs: number): Promise<void> {
     const deadline = now() + timeoutMs;
-    const consumers = [...this.#consumers.values()];
+    const { consumers } = this;
     await Promise.all(consumers.map((consumer) => consumer.stop(timeoutMs)));
     const lastDeadline = Math.max(deadline, now() + LAST_CALLS_MS);
-    await within(lastDeadline - now(), Promise.all([this.#halves.flush(), ...consumers.map((each) => each.flush())]));
+    const flushes = consumers.map((consumer) => consumer.flush());
+    await within(lastDeadline - now(), Promise.all([this.#transactional?.halves.flush(), ...flushes]));
     this.#stopped.abort();
     this.#broker.close();
     // The application may close its pool next.
     await within(lastDeadline - now(), this.#loops);
   }
 
+  #buildTransactional(database: Database<Tx>, home: Home): Transactional<Tx> {
+    const { settings, problems, tracing } = this;
+    const halves = new HalfMessages(settings, this.#broker, database, home, problems);
+    const write: Write = (anchor, message, derivedFrom, signal) =>
+      settings.mode === "relay"
+        ? tracing.prepare(message, "outbox", () => anchor.insertForRelay(message, derivedFrom))
+        : tracing.prepare(message, "service", () => halves.write(anchor, message, derivedFrom, signal));
+    return { database, halves, publisher: new Publisher(database, write, problems) };
+  }
+
+  async #declare(subscriptions: readonly Subscription<Tx>[]): Promise<void> {
+    // A service that only sends through the relay can start without a broker.
+    if (this.settings.mode === "half" || subscriptions.length > 0) await this.#broker.ping();
+    for (const topic of this.settings.topics) await declareTopic(this.#broker, topic);
+    for (const { topic, order } of subscriptions) if (order) await requireOrder(this.#broker, topic, order);
+  }
+
+  async #declareEventually(subscriptions: readonly Subscription<Tx>[]): Promise<void> {
+    this.problems.mark(STARTING, "The broker has not answered yet.");
+    while (!(await this.#succeeds(STARTING, this.#declare(subscriptions)))) {
+      if (!(await sleep(RETRY_MS, this.#stopped.signal))) return;
+    }
+  }
+
+  /** A client without a database has no stream of checks that would show an outage. */
+  async #pingUntilStopped(): Promise<void> {
+    while (await sleep(PING_MS, this.#stopped.signal)) await this.#succeeds(PINGING, this.#broker.ping());
+  }
+
+  /** Waits for background work, and records its result for the health state. */
+  async #succeeds(activity: string, work: Promise<void>): Promise<boolean> {
+    try {
+      await work;
+      this.problems.clear(activity);
+      return true;
+    } catch (error) {
+      if (!this.#stopped.signal.aborted) this.problems.report(activity, error);
+      return false;
+    }
+  }
+
+  #warnOfSmallPool(): void {
+    const wanted = [...this.#consumers.keys()].reduce((sum, { concurrency }) => sum + concurrency, 0);
+    if (wanted <= this.#gate.runningMax || this.#hasWarnedOfPool) return;
+    this.#hasWarnedOfPool = true;
+    this.problems.log(
+      "warn",
+      `The handlers' concurrency adds up to ${wanted}, but a pool of ${this.settings.poolSize} lets only ` +
+        `${this.#gate.runningMax} run at once. Enlarge the pool, or set \`poolSize\` if it is larger already.`,
+    );
+  }
+
   #consumerOf(subscription: Subscription<Tx>): Consumer<Tx> {
-    const { database, publisher, problems } = this;
-    const shared = { broker: this.#broker, gate: this.#gate, database, publisher, problems };
-    const consumer = this.#consumers.get(subscription) ?? new Consumer(subscription, shared);
+    const shared = { broker: this.#broker, gate: this.#gate, tracing: this.tracing, problems: this.problems };
+    const consumer =
+      this.#consumers.get(subscription) ?? new Consumer(subscription, this.#applierOf(subscription), shared);
     this.#consumers.set(subscription, consumer);
     return consumer;
+  }
+
+  #applierOf(subscription: Subscription<Tx>): Applier<Tx> {
+    if (!this.#transactional) return atLeastOnce as Applier<Tx>;
+    const { database, publisher } = this.#transactional;
+    return new InboxApplier(subscription, database, publisher, this.problems);
   }
 }

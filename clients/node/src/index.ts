@@ -7,16 +7,19 @@ export { pgAdapter } from "./adapters/pg.js";
 export { prismaAdapter } from "./adapters/prisma.js";
 export { sequelizeAdapter } from "./adapters/sequelize.js";
 export { typeormAdapter } from "./adapters/typeorm.js";
+export { noDatabase } from "./common/no-database.js";
 export { Reject, RetryLater, TallyError } from "./errors.js";
 export { Tally } from "./tally.js";
 export type {
   HandleOptions,
   Handler,
   Health,
+  HealthReport,
   Logger,
   Message,
   PublishedMessage,
   PublishOptions,
+  RunningHandler,
   TallyOptions,
   Testing,
   Topic,

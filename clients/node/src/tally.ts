@@ -1,8 +1,10 @@
 import { encode, type Outgoing } from "./common/encoding.js";
+import { hasDatabase, NEEDS_DATABASE } from "./common/no-database.js";
 import { Problems } from "./common/problems.js";
 import {
   check,
   checkRange,
+  formatOf,
   orderOf,
   type Settings,
   type Subscription,
@@ -10,6 +12,7 @@ import {
   subscriptionOf,
 } from "./common/settings.js";
 import { within } from "./common/time.js";
+import { Tracing, untraced } from "./common/tracing.js";
 import { BrokerEngine, type Engine } from "./engine.js";
 import { TallyError } from "./errors.js";
 import { doomWithoutAnchor } from "./tables/anchor.js";
@@ -17,7 +20,16 @@ import { Database } from "./tables/database.js";
 import { createTables } from "./tables/schema.js";
 import { Session } from "./tables/sql.js";
 import { TestEngine } from "./testing.js";
-import type { Exactly, HandleOptions, Handler, Health, PublishOptions, TallyOptions, Testing, Topic } from "./types.js";
+import type {
+  Exactly,
+  HandleOptions,
+  Handler,
+  HealthReport,
+  PublishOptions,
+  TallyOptions,
+  Testing,
+  Topic,
+} from "./types.js";
 
 const NOT_STARTED = "The client has not started. Await `tally.start()` first.";
 const CLOSED = "The client is closed.";
@@ -39,6 +51,7 @@ export class Tally<Tx = unknown> {
   // These are not `#private`, which would fail behind the proxies of dependency injection and test tools.
   private readonly settings: Settings<Tx>;
   private readonly problems: Problems;
+  private readonly tracing: Tracing;
   private readonly subscriptions: Subscription<Tx>[] = [];
   /** Set from the end of the start to the end of the shutdown. */
   private engine: Engine<Tx> | undefined;
@@ -53,10 +66,12 @@ export class Tally<Tx = unknown> {
   constructor(options: TallyOptions<Tx>) {
     this.settings = settingsOf(options);
     this.problems = new Problems(this.settings.logger);
+    this.tracing = new Tracing(this.settings.tracing);
   }
 
   /** Creates the client's tables if they are missing. It needs no broker, and many processes may call it at once. */
   async migrate(): Promise<void> {
+    if (!hasDatabase(this.settings)) return;
     const database = await Database.open(this.settings.database);
     await database.transaction(createTables);
   }
@@ -65,11 +80,11 @@ export class Tally<Tx = unknown> {
    * Creates the declared topics, and starts to answer checks and to run handlers. After a failure, it can be repeated.
    *
    * @throws TallyError if the database or the broker is unreachable, or a table, a topic or a consumer's grant is
-   * missing
+   * missing. With `failFast: false`, only the database can fail the start.
    */
   async start(): Promise<void> {
     check(!this.closing, CLOSED);
-    this.starting ??= this.open().catch((error) => {
+    this.starting ??= untraced(() => this.open()).catch((error) => {
       this.starting = undefined;
       throw error;
     });
@@ -80,7 +95,7 @@ export class Tally<Tx = unknown> {
    * Publishes a message that is sent if and only if a row that you inserted through `tx` at this point would commit.
    *
    * @param tx - your open transaction
-   * @param payload - sent as JSON, unless it is a `Uint8Array`
+   * @param payload - sent in the topic's format, unless it is a `Uint8Array`
    * @throws TallyError if `tx` is no open transaction, or the message is refused or not stored in time. The message is
    * then not sent, and the transaction cannot commit.
    */
@@ -95,7 +110,9 @@ export class Tally<Tx = unknown> {
       await doomWithoutAnchor(new Session((statement) => this.settings.database.query(tx, statement), false));
       throw this.notRunning();
     }
-    await this.engine.publisher.publish(tx, () => this.encode(topic, payload, options), options.signal);
+    const { publisher } = this.engine;
+    check(publisher !== undefined, NEEDS_DATABASE);
+    await publisher.publish(tx, () => this.tracing.create(this.encode(topic, payload, options)), options.signal);
   }
 
   /**
@@ -109,7 +126,8 @@ export class Tally<Tx = unknown> {
     payload: Exactly<Payload> | Uint8Array,
     options: PublishOptions = {},
   ): Promise<string> {
-    return this.started().send(this.encode(topic, payload, options), options.signal);
+    const engine = this.started();
+    return this.tracing.send(this.encode(topic, payload, options), (message) => engine.send(message, options.signal));
   }
 
   /**
@@ -121,19 +139,25 @@ export class Tally<Tx = unknown> {
    */
   handle<Payload>(topic: string | Topic<Payload>, handler: Handler<Tx, Payload>, options: HandleOptions = {}): void {
     check(!this.closing, CLOSED);
-    const added = subscriptionOf(this.settings.service, topic, handler as Handler<Tx>, options);
+    const added = subscriptionOf(this.settings, topic, handler as Handler<Tx>, options);
     check(
       !this.subscriptions.some((each) => each.topic === added.topic && each.group === added.group),
       `The group ${added.group} has a handler for ${added.topic}. To get each message twice, give one another \`group\`.`,
     );
     this.subscriptions.push(added);
-    this.engine?.subscribe(added);
+    untraced(() => this.engine?.subscribe(added));
   }
 
   /** Returns what is failing now, such as the broker, the database or a consumer. It makes no call. */
-  health(): Health {
-    const problems = this.engine && !this.closing ? this.problems.current : [this.closing ? CLOSED : NOT_STARTED];
-    return { healthy: problems.length === 0, problems };
+  health(): HealthReport {
+    const consumers = this.engine?.consumers ?? [];
+    const blockages = consumers.flatMap(({ blockage }) => blockage ?? []);
+    const isRunning = this.engine && !this.closing;
+    const problems = isRunning ? [...this.problems.current, ...blockages] : [this.closing ? CLOSED : NOT_STARTED];
+    const ready = problems.length === 0;
+    const hasClosed = this.closing && !this.engine;
+    const [oldestHandler] = consumers.flatMap(({ running }) => running).sort((a, b) => b.runningMs - a.runningMs);
+    return { healthy: ready, live: blockages.length === 0 && !hasClosed, ready, problems, oldestHandler };
   }
 
   /** The messages and handlers of a client that has started in the mode `test`. */
@@ -152,13 +176,13 @@ export class Tally<Tx = unknown> {
    */
   async close(timeoutMs = 20_000): Promise<void> {
     checkRange("timeoutMs", timeoutMs, 0, 2 ** 30);
-    this.closing ??= this.shutDown(timeoutMs);
+    this.closing ??= untraced(() => this.shutDown(timeoutMs));
     await this.closing;
   }
 
   /** Refuses a missing key as the broker would, which the modes `test` and `relay` do not ask. */
   private encode(topic: string | Topic, payload: unknown, options: PublishOptions): Outgoing {
-    const message = encode(topic, payload, options);
+    const message = encode(topic, payload, options, formatOf(topic, this.settings.topics));
     const declared = this.settings.topics.find(({ name }) => name === message.topic);
     if (!message.key && orderOf(declared ?? topic) === "key") {
       const text = `The topic ${message.topic} is ordered by key, so a message needs the option \`key\`.`;
@@ -168,8 +192,11 @@ export class Tally<Tx = unknown> {
   }
 
   private async open(): Promise<void> {
-    const { settings, problems } = this;
-    const engine: Engine<Tx> = await (settings.mode === "test" ? TestEngine : BrokerEngine).open(settings, problems);
+    const { settings, problems, tracing } = this;
+    const engine: Engine<Tx> =
+      settings.mode === "test"
+        ? await TestEngine.open(settings, problems)
+        : await BrokerEngine.open(settings, problems, tracing);
     try {
       await engine.verify(this.subscriptions);
       check(!this.closing, CLOSED);

@@ -1,8 +1,11 @@
 import { decode, encode, type Outgoing } from "./common/encoding.js";
+import { hasDatabase } from "./common/no-database.js";
 import type { Problems } from "./common/problems.js";
-import { check, type Settings, type Subscription } from "./common/settings.js";
+import { check, formatOf, type Settings, type Subscription } from "./common/settings.js";
 import type { Engine } from "./engine.js";
 import { runHandler } from "./receiving/handling.js";
+import { Interrupter } from "./receiving/interrupter.js";
+import { Worker } from "./receiving/worker.js";
 import { Publisher, type Write } from "./sending/publisher.js";
 import { Database } from "./tables/database.js";
 import { selectMarkers } from "./tables/markers.js";
@@ -20,28 +23,31 @@ interface Recorded {
 
 /** Keeps messages in memory. Their markers are real, so the database still decides which of them count. */
 export class TestEngine<Tx> implements Engine<Tx>, Testing {
-  readonly publisher: Publisher<Tx>;
+  readonly publisher: Publisher<Tx> | undefined;
+  readonly consumers = [];
   readonly #subscriptions: Subscription<Tx>[] = [];
   #recorded: Recorded[] = [];
 
   private constructor(
-    private readonly database: Database<Tx>,
-    problems: Problems,
+    private readonly database: Database<Tx> | undefined,
+    private readonly topics: readonly Topic[],
+    private readonly problems: Problems,
   ) {
     const write: Write = async (anchor, message) => {
       const markerId = randomId();
       this.#record({ message, markerId });
       await anchor.insertMarker(markerId);
     };
-    this.publisher = new Publisher(database, write, problems);
+    this.publisher = database && new Publisher(database, write, problems);
   }
 
   static async open<Tx>(settings: Settings<Tx>, problems: Problems): Promise<TestEngine<Tx>> {
-    return new TestEngine(await Database.open(settings.database), problems);
+    const database = hasDatabase(settings) ? await Database.open(settings.database) : undefined;
+    return new TestEngine(database, settings.topics, problems);
   }
 
-  verify(): Promise<void> {
-    return this.database.transaction((db) => requireTables(db, sql`tallymq_txn`));
+  async verify(): Promise<void> {
+    await this.database?.transaction((db) => requireTables(db, sql`tallymq_txn`));
   }
 
   subscribe(subscription: Subscription<Tx>): void {
@@ -59,27 +65,38 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
     const recorded = [...this.#recorded];
     const committed = new Set<string>();
     for (const ids of chunksOf(recorded.flatMap(({ markerId }) => markerId ?? []))) {
-      for (const id of await this.database.transaction((db) => selectMarkers(db, ids))) committed.add(id);
+      const marked = await this.database?.transaction((db) => selectMarkers(db, ids));
+      for (const id of marked ?? []) committed.add(id);
     }
     return recorded.filter(({ markerId }) => !markerId || committed.has(markerId)).map(({ message }) => show(message));
   }
 
   async deliver(topic: string | Topic, payload: unknown, options: PublishOptions = {}): Promise<void> {
-    const received = { ...encode(topic, payload, options), id: randomId(), attempt: 1 };
+    const received = { ...encode(topic, payload, options, formatOf(topic, this.topics)), id: randomId(), attempt: 1 };
     const subscriptions = this.#subscriptions.filter((each) => each.topic === received.topic);
     check(subscriptions.length > 0, `The topic ${received.topic} has no handler.`);
-    const signal = options.signal ?? new AbortController().signal;
-    for (const { handler, parse } of subscriptions) {
-      await this.database.adapter.transaction(async (tx) => {
-        const handle = () => handler(decode(received, parse, signal), tx);
-        const failure = await runHandler(this.database.session(tx), this.publisher, "", handle);
-        if (failure) throw failure.error;
-      });
+    for (const subscription of subscriptions) {
+      const { handler, timeoutMs } = subscription;
+      const worker = new Worker(timeoutMs, options.signal ?? new AbortController().signal);
+      await this.#apply(subscription, (tx) =>
+        worker.call((signal) => handler(decode(received, subscription, signal, this.problems), tx)),
+      );
     }
   }
 
   clear(): void {
     this.#recorded = [];
+  }
+
+  async #apply({ timeoutMs }: Subscription<Tx>, handle: (tx: Tx) => Promise<void>): Promise<void> {
+    const { database, publisher } = this;
+    if (!database || !publisher) return handle(undefined as Tx);
+    const interrupter = new Interrupter(database, this.problems);
+    if (timeoutMs) await interrupter.requireSafeAdapter();
+    await database.adapter.transaction(async (tx) => {
+      const failure = await runHandler(database.session(tx), publisher, interrupter, "", () => handle(tx));
+      if (failure) throw failure.error;
+    });
   }
 
   #record(recorded: Recorded): void {
@@ -88,7 +105,7 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
   }
 }
 
-function show({ body, deliveryTimeMs, ...rest }: Outgoing): PublishedMessage {
-  const payload = rest.headers["content-type"] === "application/json" ? JSON.parse(body.toString()) : body;
+function show({ body, deliveryTimeMs, format, ...rest }: Outgoing): PublishedMessage {
+  const payload = rest.headers["content-type"] === format.contentType ? format.read(body) : body;
   return { ...rest, payload, deliverAt: deliveryTimeMs ? new Date(deliveryTimeMs) : undefined };
 }

@@ -4,14 +4,28 @@ import type { Adapter } from "./adapters/adapter.js";
 export interface TallyOptions<Tx> {
   /** The producer group and the default consumer group. Give each database, and each copy of one, its own. */
   service: string;
-  /** An adapter for your pool or ORM, such as `pgAdapter(pool)`. It must reach the primary. */
+  /** An adapter for your pool or ORM, such as `pgAdapter(pool)`, or else `noDatabase`. It must reach the primary. */
   database: Adapter<Tx>;
   /** Nodes, gateways or load balancers, each as `host:port`. The default is `127.0.0.1:7070`. */
   nodes?: readonly string[];
-  /** `true` trusts the authorities of Node.js. An object has the contents of PEM files. The default is no TLS. */
-  tls?: boolean | { ca?: string | Uint8Array; cert?: string | Uint8Array; key?: string | Uint8Array };
+  /**
+   * `true` trusts the authorities of Node.js. An object has the contents of PEM files, or their paths. With paths, the
+   * next connection uses renewed files. The default is no TLS.
+   */
+  tls?:
+    | boolean
+    | {
+        ca?: string | Uint8Array;
+        cert?: string | Uint8Array;
+        key?: string | Uint8Array;
+        caFile?: string;
+        certFile?: string;
+        keyFile?: string;
+      };
   /** An access key or JWT, or a function that returns the current one for each call. */
   token?: string | (() => string | Promise<string>);
+  /** The path of a file with the token. It is read again after a second, and at once after a rejection. */
+  tokenFile?: string;
   /**
    * How `publish` sends: as a half message (the default), or as a row for `tallymq relay`. In the mode `test`, the
    * client uses no node: see {@link Testing}.
@@ -25,6 +39,12 @@ export interface TallyOptions<Tx> {
   timeoutMs?: number;
   /** When the broker first checks a half message. The default is 6,000. */
   checkAfterMs?: number;
+  /** Whether publishes fail at once while the broker is known to be down. The default is false. */
+  circuitBreaker?: boolean;
+  /** With false, `start` returns while the broker is down, and the client catches up later. The default is true. */
+  failFast?: boolean;
+  /** Whether messages get spans and carry their context. It needs `@opentelemetry/api`. The default is false. */
+  tracing?: boolean;
   /** The default is `console`. */
   logger?: Logger;
 }
@@ -43,6 +63,12 @@ export interface Topic<Payload = unknown> {
   queues?: number;
   /** The default is the broker's. */
   retentionMs?: number;
+  /**
+   * How this client writes and reads payloads, also if the topic is not declared. `text` is a string as plain UTF-8.
+   * `exact-json` reads each integer as a `bigint` and any other number as a string, and writes a `bigint` as a number.
+   * The default is `json`, which rounds numbers to doubles.
+   */
+  format?: "json" | "exact-json" | "text";
   /** Validates a received payload before the handler runs. If it throws, the message becomes a dead letter. */
   parse?: (json: unknown) => Payload;
 }
@@ -70,12 +96,12 @@ export interface Message<Payload = unknown> {
   /** Empty if it has none. */
   readonly tag: string;
   readonly headers: Readonly<Record<string, string>>;
-  /** The body as JSON. Reading it throws {@link Reject} if the body is not JSON. */
+  /** The body in the topic's format, by default JSON. Reading it throws {@link Reject} if the body has another. */
   readonly payload: Payload;
   readonly body: Buffer;
   /** 1 for the first attempt. */
   readonly attempt: number;
-  /** Aborts when `close` stops waiting for the handler, whose transaction can then no longer commit. */
+  /** Aborts at the handler's time limit, or when `close` stops waiting for it. This attempt then cannot commit. */
   readonly signal: AbortSignal;
 }
 
@@ -90,6 +116,8 @@ export interface HandleOptions {
   concurrency?: number;
   /** When the messages of a dead process come again. A live one renews its leases. The default is 30,000. */
   leaseMs?: number;
+  /** After this time the attempt fails, its transaction rolls back, and its signal aborts. The default is no limit. */
+  timeoutMs?: number;
 }
 
 /** The second argument is what a handler has thrown. `console` and NestJS's `Logger` print it; pino needs a wrapper. */
@@ -105,10 +133,27 @@ export interface Health {
   problems: string[];
 }
 
+/** What probes and dashboards need. */
+export interface HealthReport extends Health {
+  /** False only if a restart helps, and so never for an outage. */
+  live: boolean;
+  /** Whether there are no problems. It equals `healthy`. */
+  ready: boolean;
+  /** Undefined if no handler runs. A call that was abandoned at its time limit does not count. */
+  oldestHandler: RunningHandler | undefined;
+}
+
+/** An attempt that is under way. */
+export interface RunningHandler {
+  topic: string;
+  group: string;
+  runningMs: number;
+}
+
 /** A message that the mode `test` has recorded. */
 export interface PublishedMessage {
   topic: string;
-  /** As a handler would get it: parsed from JSON, unless you gave bytes. */
+  /** As a handler would get it: read in the topic's format, unless you gave bytes. */
   payload: unknown;
   key: string;
   tag: string;

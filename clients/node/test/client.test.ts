@@ -41,6 +41,13 @@ test("a wrong setting is named", async (t) => {
     [{ node: NOWHERE }, /no option `node`/],
     [{ tls: { ca: "certs/ca.pem" } }, /not its path/],
     [{ token: "two\nlines" }, /^TallyError: `token` must be one line of printable ASCII.$/],
+    [{ tls: { caFile: "missing.pem" } }, /`tls` is wrong.*missing.pem/],
+    [{ tls: { keyFile: "-----BEGIN PRIVATE KEY-----" } }, /must be a path/],
+    [{ tokenFile: "missing" }, /`tokenFile` is unusable.*missing/],
+    [{ token: "a", tokenFile: "b" }, /either `token` or `tokenFile`/],
+    [{ database: undefined }, /passes `noDatabase`/],
+    [{ failFast: "false" }, /`failFast` must be true or false/],
+    [{ topics: [{ name, format: "xml" }] }, /`format` must be/],
     [{ nodes: [NOWHERE], timeoutMs: 100 }, /127.0.0.1:1 did not answer/],
     [{ topics: [topic, { name }] }, /another order/],
   ];

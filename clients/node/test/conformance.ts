@@ -1,36 +1,33 @@
 // Lets the conformance suite drive the package: see docs/conformance.md. The argument names one of the stacks.
 import { createInterface } from "node:readline";
 import { addAbortSignal, PassThrough } from "node:stream";
-import { Reject, Tally, type Topic } from "tallymq";
-import { open, run, type Stack } from "./stacks.js";
+import { context, propagation, ROOT_CONTEXT } from "@opentelemetry/api";
+import { Reject } from "tallymq";
+import {
+  type Content,
+  createService,
+  currentTraceId,
+  emit,
+  type Service,
+  type Start,
+  toContent,
+  toPayload,
+} from "./conformance-service.js";
+import { run } from "./stacks.js";
 
-interface Start {
-  command: "start";
-  node: string;
-  database: { kind: string; host: string; port: number; user: string; name: string };
-  service: string;
-  topic: string;
-  workers: number;
-  pool_size: number;
-  lease_ms: number;
-  check_after_ms: number;
-}
 type Step =
   | { command: "sql" | "pool_sql"; id: string; sql: string }
   | { command: "publish"; id: string; topic: string; key: string; label: string }
   | { command: "return" | "throw" | "fatal" | "reject"; id: string };
-type Command = Start | Step | { command: "begin" | "cancel"; id: string } | { command: "stop" };
-
-interface Service {
-  stack: Stack;
-  tally: Tally;
-}
+type Request = { id: string; traceparent?: string } & (
+  | { command: "begin" | "read" }
+  | ({ command: "send"; topic: string; key: string } & Content)
+);
+type Command = Start | Step | Request | { command: "cancel"; id: string } | { command: "stop" } | { command: "health" };
 
 const transactions = new Map<string, PassThrough>();
 const cancellers = new Map<string, AbortController>();
 let handlerCount = 0;
-
-const emit = (event: string, fields?: object) => console.log(JSON.stringify({ event, ...fields }));
 
 async function runSteps({ stack, tally }: Service, id: string, tx: unknown, signal: AbortSignal): Promise<void> {
   const steps = addAbortSignal(signal, new PassThrough({ objectMode: true }));
@@ -56,47 +53,65 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
 }
 
 async function start(settings: Start): Promise<Service> {
-  const { kind, host, port, user, name } = settings.database;
-  const stack = await open(process.argv[2] ?? "", `${kind}://${user}@${host}:${port}/${name}`, settings.pool_size);
-  const tally = new Tally({
-    service: settings.service,
-    nodes: [settings.node],
-    database: stack.adapter,
-    checkAfterMs: settings.check_after_ms,
-    poolSize: stack.adapter.poolSize ?? settings.pool_size,
+  const service: Service = await createService(settings, (message, tx) => {
+    const id = `h${++handlerCount}`;
+    emit("handling", {
+      id,
+      attempt: message.attempt,
+      trace_id: currentTraceId(),
+      ...toContent(message, settings.payload),
+    });
+    // With a time limit, the handler stands for a hung call, which ignores its signal.
+    return runSteps(service, id, tx, settings.handler_timeout_ms ? new AbortController().signal : message.signal);
   });
-  const service = { stack, tally };
-  const topic: Topic<{ label: string }> = { name: settings.topic };
-  if (topic.name) {
-    tally.handle(
-      topic,
-      ({ payload, attempt, signal }, tx) => {
-        const id = `h${++handlerCount}`;
-        emit("handling", { id, attempt, label: payload.label });
-        return runSteps(service, id, tx, signal);
-      },
-      { concurrency: settings.workers, leaseMs: settings.lease_ms },
-    );
-  }
-  await tally.start();
+  await service.tally.start();
   emit("started");
   return service;
 }
 
-/** The application owns the transaction, and cannot tell from an error whether it has committed. */
-async function send(service: Service, id: string): Promise<void> {
+async function transact(service: Service, id: string): Promise<void> {
   const canceller = new AbortController();
   cancellers.set(id, canceller);
   try {
-    await service.stack.adapter.transaction((tx) => {
+    await service.stack.adapter.transaction(async (tx) => {
       emit("ready", { id });
-      return runSteps(service, id, tx, canceller.signal);
+      await runSteps(service, id, tx, canceller.signal);
+      // PostgreSQL answers the COMMIT of an aborted transaction with a rollback, which `pg` reports as a success.
+      await run(service.stack, tx, "SELECT 1");
     });
+  } finally {
+    cancellers.delete(id);
+  }
+}
+
+function perform(service: Service, request: Request): Promise<unknown> {
+  if (request.command === "send") {
+    const { format, payload } = toPayload(request);
+    return service.tally.send({ name: request.topic, format }, payload, { key: request.key });
+  }
+  if (request.command === "read") return run(service.stack, service.stack.pool, "SELECT 1");
+  return transact(service, request.id);
+}
+
+/** The application owns the transaction, and cannot tell from an error whether it has committed. */
+async function serve(service: Service, request: Request): Promise<void> {
+  const { id, traceparent } = request;
+  try {
+    await context.with(propagation.extract(ROOT_CONTEXT, { traceparent }), () => perform(service, request));
     emit("ended", { id, outcome: "committed" });
   } catch (error) {
     emit("ended", { id, outcome: "unknown", error: String(error) });
   }
-  cancellers.delete(id);
+}
+
+function isRequest(command: Command): command is Request {
+  return ["begin", "send", "read"].includes(command.command);
+}
+
+function reportHealth({ tally }: Service): void {
+  const { live, ready, problems, oldestHandler } = tally.health();
+  const oldest = oldestHandler ? { topic: oldestHandler.topic, running_ms: oldestHandler.runningMs } : null;
+  emit("health", { live, ready, problems, oldest_handler: oldest });
 }
 
 async function stop({ stack, tally }: Service): Promise<void> {
@@ -106,14 +121,15 @@ async function stop({ stack, tally }: Service): Promise<void> {
 }
 
 async function main(): Promise<void> {
-  emit("hello", { lacks: [] });
+  emit("hello", { lacks: ["retry_policy"] });
   let service: Service | undefined;
   for await (const line of createInterface({ input: process.stdin })) {
     const command: Command = JSON.parse(line);
     if (command.command === "start") service = await start(command);
     else if (!service) throw new Error("No service has been started.");
     else if (command.command === "stop") void stop(service);
-    else if (command.command === "begin") void send(service, command.id);
+    else if (command.command === "health") reportHealth(service);
+    else if (isRequest(command)) void serve(service, command);
     else if (command.command === "cancel") cancellers.get(command.id)?.abort();
     else transactions.get(command.id)?.write(command);
   }

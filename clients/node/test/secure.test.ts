@@ -1,8 +1,8 @@
 // TLS and tokens, against a cluster with authorization.
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { Service } from "./support.js";
+import { Service, waitFor } from "./support.js";
 
 const read = (name: string) => readFileSync(`${process.env.TEST_CERTIFICATES}/${name}`);
 const tls = { ca: read("ca.pem").toString(), cert: read("operator.pem"), key: read("operator-key.pem") };
@@ -19,4 +19,29 @@ test("wrong credentials stop the start", async (t) => {
   for (const wrong of [true, false, { ca: tls.ca }]) {
     await assert.rejects(Service.start(t, "driver", { tls: wrong, timeoutMs: 1_000 }), /check `nodes` and `tls`/);
   }
+});
+
+test("a function is asked again after its token is rejected", async (t) => {
+  const stale: string[] = [];
+  const token = () => stale.pop() ?? (process.env.TEST_TOKEN as string);
+  const service = await Service.start(t, "driver", { tls, token });
+  stale.push(process.env.TEST_UNKNOWN_TOKEN as string);
+  await service.tally.send(service.topic, "a", { key: "k" });
+  assert.deepEqual(await service.received(), ["a"]);
+});
+
+test("half-written files leave the last token and certificate in use", async (t) => {
+  const tokenFile = `${process.env.TEST_CERTIFICATES}/token`;
+  const certFile = `${process.env.TEST_CERTIFICATES}/current.pem`;
+  writeFileSync(tokenFile, `\ufeff${process.env.TEST_TOKEN} \r\n`);
+  writeFileSync(certFile, tls.cert);
+  const service = await Service.start(t, "driver", { tls: { ca: tls.ca, key: tls.key, certFile }, tokenFile });
+  writeFileSync(tokenFile, "");
+  writeFileSync(certFile, tls.ca);
+  await waitFor("both warnings", async () => {
+    await service.tally.send(service.topic, "a", { key: "k" });
+    return service.logs.length >= 2;
+  });
+  assert.match(service.logs.join(), /the last token stays/);
+  assert.match(service.logs.join(), /does not match the key/);
 });

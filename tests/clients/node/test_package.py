@@ -33,7 +33,7 @@ def assert_node_tests_pass(name, cluster, server, **variables):
 def test_the_adapters_and_the_client(database, tmp_path):
     with Cluster.create(tmp_path, node_count=1) as cluster, database() as server:
         cluster.start()
-        for name in ("adapters", "client"):
+        for name in ("adapters", "client", "production"):
             assert_node_tests_pass(name, cluster, server)
         # Python can answer the checks of Node.js only if both name the database alike, through every ORM.
         with server.connect() as db, db.cursor() as cursor:

@@ -1,16 +1,22 @@
 import { setMaxListeners } from "node:events";
 import { Metadata, type MethodDefinition, type ServiceError, status } from "@grpc/grpc-js";
-import { describe } from "../common/problems.js";
-import { check, type Settings } from "../common/settings.js";
-import { backoffMs, now, sleep, within } from "../common/time.js";
+import { describe, type Problems } from "../common/problems.js";
+import type { Settings } from "../common/settings.js";
+import { backoffMs, now, sleep } from "../common/time.js";
+import { untraced } from "../common/tracing.js";
 import { TallyError } from "../errors.js";
+import { Certificates } from "./certificates.js";
+import { CircuitBreaker, type FailureKind, type Permit } from "./circuit-breaker.js";
 import { type Node, Nodes } from "./nodes.js";
 import { type Check, errorInfoOf, type Method, methods, type Reply, type Request } from "./protocol.js";
+import { type TokenSettings, Tokens } from "./tokens.js";
 
 /** Longer than the 5 s after which a node without a leader answers by itself. */
 const ATTEMPT_MS = 6_000;
 const BACKOFF_MS_MAX = 500;
 const HEARTBEAT_MS = 3_000;
+/** A function may return a new token each time, so one call tries only so many more. */
+const NEW_TOKENS_MAX = 3;
 const CONNECTION_FAILURES = [
   status.UNAVAILABLE,
   status.DEADLINE_EXCEEDED,
@@ -19,18 +25,29 @@ const CONNECTION_FAILURES = [
   status.UNKNOWN,
 ];
 
-type BrokerSettings = Pick<Settings, "nodes" | "tls" | "token" | "timeoutMs">;
+type BrokerSettings = TokenSettings & Pick<Settings, "nodes" | "tls" | "circuitBreaker">;
+
+interface Failure {
+  readonly error: TallyError;
+  readonly kind: FailureKind;
+  readonly retryAfterMs: number;
+}
 
 /** Makes calls, and repeats them across nodes. All of its errors are TallyErrors. */
 export class Broker {
   readonly #settings: BrokerSettings;
   readonly #nodes: Nodes;
+  readonly #tokens: Tokens;
+  readonly #breaker: CircuitBreaker;
   readonly #closing = new AbortController();
   readonly #running = new Set<{ cancel(): void }>();
 
-  constructor(settings: BrokerSettings) {
+  constructor(settings: BrokerSettings, problems: Problems) {
     this.#settings = settings;
-    this.#nodes = new Nodes(settings);
+    this.#tokens = new Tokens(settings, problems);
+    this.#nodes = new Nodes(settings.nodes, new Certificates(settings.tls, problems));
+    // Longer than a probe can take, so that the circuit stays open from one probe to the next.
+    this.#breaker = new CircuitBreaker(new Set(settings.nodes).size, 2 * settings.timeoutMs);
     setMaxListeners(0, this.#closing.signal); // Each call that pauses listens to it.
   }
 
@@ -40,30 +57,27 @@ export class Broker {
    * @param waitMs - how long the broker may hold the call
    * @param signal - cancels the call
    */
-  async call<M extends Method>(method: M, request: Request<M>, waitMs = 0, signal?: AbortSignal): Promise<Reply<M>> {
-    const deadline = now() + this.#settings.timeoutMs;
-    for (let retries = 0; ; retries++) {
-      const metadata = await this.#metadata();
-      if (this.#closing.signal.aborted || signal?.aborted) throw closed();
-      const node = this.#nodes.current;
-      const limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline - now(), BACKOFF_MS_MAX));
-      try {
-        return (await this.#attempt(node, method, request, metadata, limitMs, signal)) as Reply<M>;
-      } catch (cause) {
-        if (this.#closing.signal.aborted || signal?.aborted) throw closed();
-        const { error, retryAfterMs } = this.#failed(node, cause as ServiceError);
-        const pauseMs = retryAfterMs + backoffMs(retries, BACKOFF_MS_MAX);
-        if (!error.retryable || now() + pauseMs > deadline) throw error;
-        await sleep(pauseMs, this.#closing.signal);
-      }
-    }
+  call<M extends Method>(method: M, request: Request<M>, waitMs = 0, signal?: AbortSignal): Promise<Reply<M>> {
+    return this.#repeat(method, request, waitMs, signal);
+  }
+
+  /** Makes a call for which the application waits. If the circuit is open, it throws synchronously and sends nothing. */
+  publish<M extends "Send" | "Prepare">(method: M, request: Request<M>, signal?: AbortSignal): Promise<Reply<M>> {
+    if (!this.#settings.circuitBreaker) return this.#repeat(method, request, 0, signal);
+    const permit = this.#breaker.begin();
+    return this.#repeat(method, request, 0, signal, permit).finally(() => this.#breaker.end(permit));
+  }
+
+  /** Fails for an outage, and for a wrong address, certificate or token. It needs no grant. */
+  async ping(): Promise<void> {
+    await this.call("ListTopics", { limit: 1 });
   }
 
   /** Passes on the group's checks and heartbeats, until the stream ends, fails or falls silent. */
   async streamChecks(producerGroup: string, receive: (check: Check) => void): Promise<void> {
-    const metadata = await this.#metadata();
+    const metadata = metadataOf(await this.#tokens.current());
     if (this.#closing.signal.aborted) throw closed();
-    const node = this.#nodes.current;
+    const node = this.#nodes.pick();
     const { path, requestSerialize, responseDeserialize } = methods.Checks;
     const request = { producerGroup, heartbeatMs: HEARTBEAT_MS };
     const stream = node.client.makeServerStreamRequest(path, requestSerialize, responseDeserialize, request, metadata);
@@ -89,6 +103,47 @@ export class Broker {
     this.#closing.abort();
     for (const call of this.#running) call.cancel();
     this.#nodes.close();
+  }
+
+  async #repeat<M extends Method>(
+    method: M,
+    request: Request<M>,
+    waitMs: number,
+    signal?: AbortSignal,
+    permit?: Permit,
+  ): Promise<Reply<M>> {
+    const deadline = now() + this.#settings.timeoutMs;
+    let token = await this.#tokens.current();
+    let newTokens = 0;
+    for (let retries = 0; ; retries++) {
+      if (this.#closing.signal.aborted || signal?.aborted) throw closed();
+      const node = this.#nodes.pick();
+      const limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline - now(), BACKOFF_MS_MAX));
+      try {
+        // A connection outlives the request that opens it, and so must not join its trace.
+        const reply = await untraced(() => this.#attempt(node, method, request, metadataOf(token), limitMs, signal));
+        if (permit) this.#breaker.noteSuccess();
+        return reply as Reply<M>;
+      } catch (cause) {
+        if (this.#closing.signal.aborted || signal?.aborted) throw closed();
+        const { error, kind, retryAfterMs } = this.#failed(node, cause as ServiceError);
+        if (permit) this.#breaker.noteFailure(node.address, kind);
+        if (isTokenRejected(error) && newTokens++ < NEW_TOKENS_MAX) {
+          const rejected = token;
+          token = await this.#tokens.current();
+          if (token !== rejected) continue;
+        }
+        if (!error.retryable) throw error;
+        const pauseMs = retryAfterMs + backoffMs(retries, BACKOFF_MS_MAX);
+        if (now() + pauseMs > deadline) {
+          if (permit) this.#breaker.noteTimeout(permit);
+          throw error;
+        }
+        if (permit && !this.#breaker.mayGoOn(permit)) throw error;
+        await sleep(pauseMs, this.#closing.signal);
+        token = await this.#tokens.current();
+      }
+    }
   }
 
   #attempt(node: Node, method: Method, request: object, metadata: Metadata, limitMs: number, signal?: AbortSignal) {
@@ -117,8 +172,8 @@ export class Broker {
     });
   }
 
-  /** Translates a call's error, and leaves the node if the node may be the cause. */
-  #failed(node: Node, cause: ServiceError): { error: TallyError; retryAfterMs: number } {
+  /** Translates a call's error, and drops the node or the token that may be its cause. */
+  #failed(node: Node, cause: ServiceError): Failure {
     const [trailer] = cause.metadata?.get("grpc-status-details-bin") ?? [];
     const info = Buffer.isBuffer(trailer) ? errorInfoOf(trailer) : undefined;
     const mayBeTheNode = CONNECTION_FAILURES.includes(cause.code);
@@ -127,35 +182,28 @@ export class Broker {
       const text = `The broker at ${node.address} did not answer. If this lasts, check \`nodes\` and \`tls\`.`;
       return {
         error: new TallyError(`${text} ${describe(cause)}`, { cause, retryable: mayBeTheNode }),
+        kind: mayBeTheNode ? "unreachable" : "refused",
         retryAfterMs: 0,
       };
     }
     // Only the simple API puts the name into the text.
     const text = cause.details.includes(info.reason) ? cause.details : `${info.reason}: ${cause.details}`;
     const error = new TallyError(text, { code: info.reason, retryable: info.metadata.retryable === "true" });
-    return { error, retryAfterMs: Number(info.metadata.retry_after_ms ?? 0) };
+    if (isTokenRejected(error)) this.#tokens.expire();
+    const kind = mayBeTheNode ? "unavailable" : "refused";
+    return { error, kind, retryAfterMs: Number(info.metadata.retry_after_ms ?? 0) };
   }
+}
 
-  async #metadata(): Promise<Metadata> {
-    const metadata = new Metadata();
-    metadata.set("tallymq-forward", "leader");
-    if (this.#settings.token !== undefined) metadata.set("authorization", `Bearer ${await this.#token()}`);
-    return metadata;
-  }
+function metadataOf(token: string | undefined): Metadata {
+  const metadata = new Metadata();
+  metadata.set("tallymq-forward", "leader");
+  if (token !== undefined) metadata.set("authorization", `Bearer ${token}`);
+  return metadata;
+}
 
-  async #token(): Promise<string> {
-    const { token: source, timeoutMs } = this.#settings;
-    let token: unknown;
-    try {
-      token = typeof source === "function" ? await within(timeoutMs, Promise.resolve(source())) : source;
-    } catch (cause) {
-      throw new TallyError(`The function for \`token\` has failed: ${describe(cause)}`, { cause, retryable: true });
-    }
-    if (token === undefined) throw new TallyError("The function for `token` gave none in time.", { retryable: true });
-    // gRPC's own error would quote the token.
-    check(typeof token === "string" && /^[ -~]+$/.test(token.trim()), "`token` must be one line of printable ASCII.");
-    return token.trim();
-  }
+function isTokenRejected({ code }: TallyError): boolean {
+  return code === "UNAUTHENTICATED";
 }
 
 function closed(): TallyError {

@@ -1,8 +1,9 @@
-import { type ChannelCredentials, Client, credentials } from "@grpc/grpc-js";
-import { describe } from "../common/problems.js";
-import { check, type Settings } from "../common/settings.js";
-import { TallyError } from "../errors.js";
+import { type ChannelCredentials, Client, connectivityState } from "@grpc/grpc-js";
+import type { Certificates } from "./certificates.js";
 
+/** How often the certificates' files are read: while the current node is connected, and before a new connection. */
+const REREAD_MS = 1_000;
+const REREAD_UNCONNECTED_MS = 50;
 const CHANNEL_OPTIONS = {
   "grpc.primary_user_agent": "tallymq-node",
   "grpc.max_receive_message_length": 8 << 20,
@@ -21,53 +22,56 @@ const CHANNEL_OPTIONS = {
 export interface Node {
   readonly address: string;
   readonly client: Client;
+  readonly credentials: ChannelCredentials;
 }
 
 /** A channel to each node. Calls stay with one node until it fails, so that the node can batch them. */
 export class Nodes {
-  readonly #credentials: ChannelCredentials;
   readonly #all: Node[];
   #index: number;
 
-  constructor({ nodes, tls }: Pick<Settings, "nodes" | "tls">) {
-    this.#credentials = credentialsOf(tls);
+  constructor(
+    nodes: readonly string[],
+    private readonly certificates: Certificates,
+  ) {
     this.#all = nodes.map((address) => this.#connect(address));
     this.#index = Math.floor(Math.random() * nodes.length);
   }
 
-  get current(): Node {
-    return this.#all[this.#index] as Node;
+  /** Returns the node for the next call. A channel's certificates are fixed, so a renewal replaces unconnected ones. */
+  pick(): Node {
+    this.certificates.refresh(isConnected(this.#current) ? REREAD_MS : REREAD_UNCONNECTED_MS);
+    for (const node of this.#all) {
+      if (node.credentials !== this.certificates.credentials && !isConnected(node)) this.#replace(node);
+    }
+    return this.#current;
   }
 
   /** Moves on to the next node, unless another call has done so. A silent connection is replaced. */
   leave(node: Node, isSilent: boolean): void {
-    if (node === this.current) this.#index = (this.#index + 1) % this.#all.length;
-    if (isSilent && this.#all.includes(node)) {
-      this.#all[this.#all.indexOf(node)] = this.#connect(node.address);
-      node.client.close();
-    }
+    if (node === this.#current) this.#index = (this.#index + 1) % this.#all.length;
+    if (isSilent && this.#all.includes(node)) this.#replace(node);
   }
 
   close(): void {
     for (const node of this.#all) node.client.close();
   }
 
+  get #current(): Node {
+    return this.#all[this.#index] as Node;
+  }
+
+  #replace(node: Node): void {
+    this.#all[this.#all.indexOf(node)] = this.#connect(node.address);
+    node.client.close();
+  }
+
   #connect(address: string): Node {
-    return { address, client: new Client(`dns:///${address}`, this.#credentials, CHANNEL_OPTIONS) };
+    const { credentials } = this.certificates;
+    return { address, credentials, client: new Client(`dns:///${address}`, credentials, CHANNEL_OPTIONS) };
   }
 }
 
-function credentialsOf(tls: Settings["tls"]): ChannelCredentials {
-  if (!tls) return credentials.createInsecure();
-  const [ca, key, cert] = (["ca", "key", "cert"] as const).map((name) => {
-    const given = tls === true ? undefined : tls[name];
-    const pem = given === undefined ? null : Buffer.from(given as Uint8Array);
-    check(!pem || pem.includes("-----BEGIN "), `\`tls.${name}\` must be the contents of a PEM file, not its path.`);
-    return pem;
-  });
-  try {
-    return credentials.createSsl(ca, key, cert);
-  } catch (cause) {
-    throw new TallyError(`\`tls\` is wrong: ${describe(cause)}`, { cause });
-  }
+function isConnected({ client }: Node): boolean {
+  return client.getChannel().getConnectivityState(false) === connectivityState.READY;
 }

@@ -1,8 +1,9 @@
 import { types } from "node:util";
-import { Reject, TallyError } from "../errors.js";
+import { Reject } from "../errors.js";
 import type { Message, PublishOptions, Topic } from "../types.js";
-import { describe } from "./problems.js";
-import { check, nameOf, refuseUnknown } from "./settings.js";
+import type { Format } from "./formats.js";
+import { describe, type Problems } from "./problems.js";
+import { check, nameOf, refuseUnknown, type Subscription } from "./settings.js";
 
 const BODY_BYTES_MAX = 4 << 20;
 
@@ -15,10 +16,12 @@ export interface Outgoing {
   body: Buffer;
   /** 0 for at once. */
   deliveryTimeMs: number;
+  /** For the mode `test`, which reads the body back. It is not sent. */
+  format: Format;
 }
 
-/** Encodes a payload as JSON, unless it is bytes. Throws a TallyError. */
-export function encode(topic: string | Topic, payload: unknown, options: PublishOptions): Outgoing {
+/** Encodes a payload in the format, unless it is bytes. Throws a TallyError. */
+export function encode(topic: string | Topic, payload: unknown, options: PublishOptions, format: Format): Outgoing {
   refuseUnknown(options, ["key", "tag", "headers", "deliverAt", "signal"]);
   const { key = "", tag = "", headers = {}, deliverAt } = options;
   check(typeof key === "string" && typeof tag === "string", "A key or tag must be a string. Use String(id).");
@@ -30,24 +33,36 @@ export function encode(topic: string | Topic, payload: unknown, options: Publish
     deliverAt === undefined || (types.isDate(deliverAt) && deliverAt.getTime() >= 0),
     "`deliverAt` must be a Date.",
   );
+  // JSON would turn a promise into {}.
+  check(!types.isPromise(payload), "The payload is a promise. Await it first.");
   const isBytes = types.isUint8Array(payload);
-  const body = isBytes ? Buffer.from(payload) : Buffer.from(toJson(payload));
+  const body = isBytes ? Buffer.from(payload) : Buffer.from(format.write(payload));
   check(body.length < BODY_BYTES_MAX, `The body has ${body.length} bytes, but a message must be under 4 MiB.`);
   return {
     topic: nameOf(topic),
     key,
     tag,
-    headers: isBytes ? { ...headers } : { "content-type": "application/json", ...headers },
+    headers: isBytes ? { ...headers } : { "content-type": format.contentType, ...headers },
     body,
     deliveryTimeMs: deliverAt?.getTime() ?? 0,
+    format,
   };
 }
 
 /** Returns what a handler sees. Throws Reject if `parse` refuses the payload. */
-export function decode(received: Omit<Message, "payload" | "signal">, parse: Topic["parse"], signal: AbortSignal) {
+export function decode(
+  received: Omit<Message, "payload" | "signal">,
+  { format, parse }: Pick<Subscription<unknown>, "format" | "parse">,
+  signal: AbortSignal,
+  problems: Problems,
+) {
   const { id, topic, key, tag, headers, body, attempt } = received;
-  // Without `parse`, JSON is read on demand, so that a handler can take other bodies too.
-  let payload = parse && validate(parse, fromJson(body));
+  const warn = () => {
+    const advice = `message ${id}. Give the topic \`format: "exact-json"\`.`;
+    problems.logRarely("warn", `A number in a payload of ${topic} is rounded`, advice);
+  };
+  // Without `parse`, the payload is read on demand, so that a handler can take other bodies too.
+  let payload = parse && validate(parse, format.read(body, warn));
   const message: Message = {
     id,
     topic,
@@ -58,33 +73,11 @@ export function decode(received: Omit<Message, "payload" | "signal">, parse: Top
     attempt,
     signal,
     get payload() {
-      if (payload === undefined && !parse) payload = fromJson(body);
+      if (payload === undefined && !parse) payload = format.read(body, warn);
       return payload;
     },
   };
   return message;
-}
-
-function toJson(payload: unknown): string {
-  // JSON would turn a promise into {}.
-  check(!types.isPromise(payload), "The payload is a promise. Await it first.");
-  let json: string | undefined;
-  try {
-    json = JSON.stringify(payload);
-  } catch (cause) {
-    throw new TallyError(`The payload cannot be written as JSON: ${describe(cause)}`, { cause });
-  }
-  check(json !== undefined, `The payload cannot be written as JSON: it is of the type ${typeof payload}.`);
-  return json;
-}
-
-function fromJson(body: Buffer): unknown {
-  try {
-    return JSON.parse(body.toString());
-  } catch {
-    // The parser's own error quotes the body, which must stay out of logs.
-    throw new Reject("The body is not JSON.");
-  }
 }
 
 function validate(parse: (json: unknown) => unknown, json: unknown): unknown {

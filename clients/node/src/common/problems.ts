@@ -1,3 +1,4 @@
+import { TallyError } from "../errors.js";
 import type { Logger } from "../types.js";
 import { now } from "./time.js";
 
@@ -62,8 +63,14 @@ export class Problems {
 
   /** Marks the activity as failing until `clear`. */
   report(activity: string, error: unknown): void {
-    this.#failing.set(activity, describe(error));
+    const isFromBroker = error instanceof TallyError && error.code !== undefined;
+    this.mark(activity, isFromBroker ? `${describe(error)} (reported by the broker)` : describe(error));
     this.logRarely("error", `${activity} fails, and is being retried`, describe(error));
+  }
+
+  /** Like `report`, but it logs nothing. */
+  mark(activity: string, cause: string): void {
+    this.#failing.set(activity, cause);
   }
 
   clear(activity: string): void {

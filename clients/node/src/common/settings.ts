@@ -1,5 +1,7 @@
 import { TallyError } from "../errors.js";
 import type { HandleOptions, Handler, TallyOptions, Topic } from "../types.js";
+import { FORMATS, type Format } from "./formats.js";
+import { hasDatabase } from "./no-database.js";
 
 const NAME = /^(?:[\w.-]+\/)?[\w.-]+$/;
 const NAME_LENGTH_MAX = 255;
@@ -14,9 +16,10 @@ export type Subscription<Tx> = ReturnType<typeof subscriptionOf<Tx>>;
 export function settingsOf<Tx>(options: TallyOptions<Tx>) {
   const { service, database, nodes = ["127.0.0.1:7070"], tls = false, token, mode = "half", topics = [] } = options;
   const { poolSize, timeoutMs = 15_000, checkAfterMs = 6_000, logger = console } = options;
+  const { tokenFile, circuitBreaker = false, failFast = true, tracing = false } = options;
   check(
     typeof database?.query === "function" && typeof database.transaction === "function" && !("connect" in database),
-    "`database` must be an adapter, such as pgAdapter(pool).",
+    "`database` must be an adapter, such as pgAdapter(pool). A service without one passes `noDatabase`.",
   );
   check(
     Array.isArray(nodes) && nodes.length > 0 && nodes.every((node) => ADDRESS.test(node)),
@@ -25,6 +28,9 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
   check(MODES.includes(mode), `\`mode\` must be one of ${MODES.join(", ")}.`);
   check(typeof tls === "boolean" || typeof tls === "object", "`tls` must be a boolean, or an object of PEM texts.");
   check(typeof logger.warn === "function" && typeof logger.error === "function", "`logger` needs warn and error.");
+  check(mode !== "relay" || hasDatabase(options), 'The mode "relay" needs a database.');
+  check(tokenFile === undefined || typeof tokenFile === "string", "`tokenFile` must be a path.");
+  check(tokenFile === undefined || token === undefined, "Give either `token` or `tokenFile`.");
   topics.forEach(checkTopic);
   const settings = {
     service: checkName("`service`", service),
@@ -32,12 +38,16 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
     nodes: nodes as readonly string[],
     tls,
     token,
+    tokenFile,
     mode,
     topics,
     // An adapter may report 0 for a pool without a limit.
     poolSize: checkRange("poolSize", poolSize ?? (database.poolSize === 0 ? 10_000 : database.poolSize) ?? 10, 1, 1e6),
     timeoutMs: checkRange("timeoutMs", timeoutMs, 1, HOUR_MS),
     checkAfterMs: checkRange("checkAfterMs", checkAfterMs, 1_000, 24 * HOUR_MS),
+    circuitBreaker: checkBoolean("circuitBreaker", circuitBreaker),
+    failFast: checkBoolean("failFast", failFast),
+    tracing: checkBoolean("tracing", tracing),
     logger,
   };
   refuseUnknown(options, Object.keys(settings));
@@ -46,22 +56,24 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
 
 /** Fills in the defaults. Throws a TallyError that names a wrong setting. */
 export function subscriptionOf<Tx>(
-  service: string,
+  { service, topics }: Pick<Settings, "service" | "topics">,
   topic: string | Topic,
   handler: Handler<Tx>,
   options: HandleOptions,
 ) {
-  const { group = service, concurrency = 4, leaseMs = 30_000 } = options;
-  refuseUnknown(options, ["group", "concurrency", "leaseMs"]);
+  const { group = service, concurrency = 4, leaseMs = 30_000, timeoutMs } = options;
+  refuseUnknown(options, ["group", "concurrency", "leaseMs", "timeoutMs"]);
   check(typeof handler === "function", "The handler must be a function.");
   return {
     topic: nameOf(topic),
     order: orderOf(topic),
     parse: typeof topic === "string" ? undefined : topic.parse,
+    format: formatOf(topic, topics),
     handler,
     group: checkName("`group`", group),
     concurrency: checkRange("concurrency", concurrency, 1, 512),
     leaseMs: checkRange("leaseMs", leaseMs, 1_000, 12 * HOUR_MS),
+    timeoutMs: timeoutMs === undefined ? undefined : checkRange("timeoutMs", timeoutMs, 1, 24 * HOUR_MS),
   };
 }
 
@@ -71,6 +83,15 @@ export function nameOf(topic: string | Topic): string {
 
 export function orderOf(topic: string | Topic): Topic["order"] {
   return typeof topic === "string" ? undefined : topic.order;
+}
+
+/** Returns the topic's own format, or else that of the declared topic with its name. */
+export function formatOf(topic: string | Topic, declared: readonly Topic[]): Format {
+  const name = nameOf(topic);
+  const own = typeof topic === "string" ? undefined : topic.format;
+  const format = own ?? declared.find((each) => each.name === name)?.format ?? "json";
+  check(Object.hasOwn(FORMATS, format), '`format` must be "json", "exact-json" or "text".');
+  return FORMATS[format];
 }
 
 export function check(isValid: boolean, complaint: string): asserts isValid {
@@ -91,6 +112,11 @@ export function refuseUnknown(options: object, known: readonly string[]): void {
   if (unknown) throw new TallyError(`There is no option \`${unknown}\`. The options are ${known.join(", ")}.`);
 }
 
+function checkBoolean(name: string, value: boolean): boolean {
+  check(typeof value === "boolean", `\`${name}\` must be true or false, not ${JSON.stringify(value)}.`);
+  return value;
+}
+
 function checkName(what: string, name: string): string {
   if (typeof name === "string" && name.length <= NAME_LENGTH_MAX && NAME.test(name)) return name;
   const given = typeof name === "string" ? JSON.stringify(name.slice(0, NAME_LENGTH_MAX)) : typeof name;
@@ -99,8 +125,9 @@ function checkName(what: string, name: string): string {
 
 function checkTopic(topic: Topic): void {
   check(typeof topic === "object", 'Each of `topics` must be an object such as { name: "transfers" }.');
-  refuseUnknown(topic, ["name", "order", "queues", "retentionMs", "parse"]);
+  refuseUnknown(topic, ["name", "order", "queues", "retentionMs", "format", "parse"]);
   nameOf(topic);
+  formatOf(topic, []);
   check([undefined, "key", "none"].includes(topic.order), '`order` must be "key" or "none".');
   checkRange("queues", topic.queues ?? 1, 1, 2 ** 31);
   checkRange("retentionMs", topic.retentionMs ?? 1, 1, Number.MAX_SAFE_INTEGER);

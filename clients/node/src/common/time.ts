@@ -19,15 +19,22 @@ export function sleep(ms: number, signal: AbortSignal): Promise<boolean> {
   });
 }
 
-/** Returns the promise's result, or undefined if it takes longer. The work goes on. */
-export async function within<T>(ms: number, promise: Promise<T>): Promise<T | undefined> {
+/**
+ * Returns the promise's result, or undefined if it takes longer. The work goes on.
+ *
+ * @param detached - once it aborts, the wait no longer keeps the process alive
+ */
+export async function within<T>(ms: number, promise: Promise<T>, detached?: AbortSignal): Promise<T | undefined> {
   let timer: NodeJS.Timeout | undefined;
   const expired = new Promise<undefined>((resolve) => {
     timer = setTimeout(() => resolve(undefined), Math.max(0, ms));
   });
+  const detach = () => timer?.unref();
+  detached?.addEventListener("abort", detach);
   try {
     return await Promise.race([promise, expired]);
   } finally {
+    detached?.removeEventListener("abort", detach);
     clearTimeout(timer);
   }
 }

@@ -14,7 +14,8 @@ export class Backlog {
   readonly running = new Map<Received, number>();
   #finishedAt: number[] = [];
 
-  constructor(private readonly workers: number) {}
+  /** @param countWorkers - returns the number of workers that can take messages */
+  constructor(private readonly countWorkers: () => number) {}
 
   get hasWaiting(): boolean {
     return this.#waiting.length > 0;
@@ -22,9 +23,11 @@ export class Backlog {
 
   /** How many more messages fit, or 0 while they are too few to be worth a call. */
   get room(): number {
+    const workers = this.countWorkers();
+    if (workers === 0) return 0;
     const since = now() - RECENT_MS;
     const ahead = this.#finishedAt.filter((time) => time > since).length;
-    const room = this.workers + ahead - this.#waiting.length - this.running.size;
+    const room = workers + ahead - this.#waiting.length - this.running.size;
     const bytes = this.#waiting.reduce((sum, message) => sum + message.body.length, 0);
     return room > ahead / 2 && bytes < BYTES_MAX ? room : 0;
   }

@@ -1,17 +1,19 @@
 import { setMaxListeners } from "node:events";
 import type { Broker } from "../broker/broker.js";
 import type { Received } from "../broker/protocol.js";
+import { decode } from "../common/encoding.js";
 import type { Problems } from "../common/problems.js";
 import type { Subscription } from "../common/settings.js";
 import { now, sleep, within } from "../common/time.js";
-import type { Publisher } from "../sending/publisher.js";
-import type { Database } from "../tables/database.js";
-import { Applier, type Outcome } from "./applier.js";
+import type { Tracing } from "../common/tracing.js";
+import { Reject } from "../errors.js";
+import type { RunningHandler } from "../types.js";
+import type { Applier, Outcome } from "./applier.js";
 import { Backlog } from "./backlog.js";
 import { FailureLog } from "./failure-log.js";
 import type { Gate } from "./gate.js";
-import { Inbox } from "./inbox.js";
 import { Leases } from "./leases.js";
+import { ABANDONED_CALLS_MAX, Worker } from "./worker.js";
 
 const RECEIVE_WAIT_MS = 5_000;
 const OUTAGE_PAUSE_MS = 1_000;
@@ -20,10 +22,9 @@ const LAST_REPLY_MS = 250;
 const SLOW_AFTER_LEASES = 4;
 
 /** What the consumers of one client share. */
-export interface Shared<Tx> {
+export interface Shared {
   readonly broker: Broker;
-  readonly database: Database<Tx>;
-  readonly publisher: Publisher<Tx>;
+  readonly tracing: Tracing;
   readonly gate: Gate;
   readonly problems: Problems;
 }
@@ -33,8 +34,7 @@ export class Consumer<Tx> {
   readonly #name: string;
   /** The activity that an outage marks as failing. */
   readonly #handling: string;
-  readonly #inbox: Inbox;
-  readonly #applier: Applier<Tx>;
+  readonly #workers: Worker[];
   readonly #backlog: Backlog;
   readonly #leases: Leases;
   readonly #failures: FailureLog;
@@ -48,23 +48,40 @@ export class Consumer<Tx> {
 
   constructor(
     private readonly subscription: Subscription<Tx>,
-    private readonly shared: Shared<Tx>,
+    private readonly applier: Applier<Tx>,
+    private readonly shared: Shared,
   ) {
-    const { group, topic, concurrency, leaseMs } = subscription;
-    const { broker, database, publisher, problems } = shared;
+    const { group, topic, concurrency, leaseMs, timeoutMs } = subscription;
+    const { broker, problems } = shared;
     this.#name = `${topic} for ${group}`;
     this.#handling = `Handling ${this.#name}`;
-    this.#inbox = new Inbox(group, topic, database, problems);
-    this.#applier = new Applier(subscription, database, this.#inbox, publisher, problems);
-    this.#backlog = new Backlog(concurrency);
+    const wake = () => this.#backlog.changed.notify();
+    this.#workers = Array.from({ length: concurrency }, () => new Worker(timeoutMs, this.#abandoned.signal, wake));
+    this.#backlog = new Backlog(() => this.#workers.filter((worker) => !worker.isBlocked).length);
     this.#leases = new Leases(broker, leaseMs, problems);
     this.#failures = new FailureLog(group, problems);
-    setMaxListeners(0, this.#stopping.signal, this.#abandoned.signal); // Each worker and handler may listen.
+    setMaxListeners(0, this.#stopping.signal, this.#abandoned.signal); // Each worker may listen.
   }
 
-  /** Makes a first call, so that the start learns of a missing table, topic or grant. */
-  async verify(): Promise<void> {
-    await this.#inbox.requireTables();
+  get running(): RunningHandler[] {
+    const { topic, group } = this.subscription;
+    const starts = this.#workers.flatMap(({ busySince }) => busySince ?? []);
+    return starts.map((since) => ({ topic, group, runningMs: Math.round(now() - since) }));
+  }
+
+  /** Says so if every worker waits for its abandoned calls, which only a restart can end. */
+  get blockage(): string | undefined {
+    if (!this.#workers.every((worker) => worker.isBlocked)) return undefined;
+    const calls = ABANDONED_CALLS_MAX * this.#workers.length;
+    return `${this.#handling} has stopped: ${calls} handler calls were abandoned at their time limit, and still run.`;
+  }
+
+  verifyDatabase(): Promise<void> {
+    return this.applier.verify();
+  }
+
+  /** Makes a first call, so that the start learns of a missing topic or grant. */
+  async verifyBroker(): Promise<void> {
     await this.#fetch(1, 0);
   }
 
@@ -72,7 +89,7 @@ export class Consumer<Tx> {
     this.#fetching = this.#fetchUntilStopped();
     void this.#leases.renewUntil(this.#abandoned.signal);
     void this.#warnOfSlowHandlers();
-    for (let worker = 0; worker < this.subscription.concurrency; worker++) void this.#work();
+    for (const worker of this.#workers) void this.#work(worker);
   }
 
   /** Gives back the waiting messages, waits for running handlers, and then gives back theirs too. */
@@ -124,34 +141,63 @@ export class Consumer<Tx> {
     // After an outage, another process may have taken the messages, so that no outcome here would end the problem.
     if (messages.length === 0 && this.#backlog.running.size === 0) this.shared.problems.clear(this.#handling);
     for (const message of messages) this.#leases.hold(message);
-    if (this.#stopping.signal.aborted) this.#leases.release(messages);
+    if (this.#stopping.signal.aborted || this.blockage) this.#leases.release(messages);
     else this.#backlog.add(messages);
   }
 
-  async #work(): Promise<void> {
+  async #work(worker: Worker): Promise<void> {
     const stopping = this.#stopping.signal;
     while (!stopping.aborted) {
       const message = this.#backlog.take();
       if (message) {
-        const outcome = await this.#apply(message);
+        const outcome = await this.#apply(message, worker);
         if (!this.#abandoned.signal.aborted) await this.#settle(message, outcome);
         this.#backlog.finish(message);
+        if (worker.isBlocked) await this.#waitForAbandonedCall(worker);
       } else {
         await this.#backlog.changed.until(() => this.#backlog.hasWaiting || stopping.aborted);
       }
     }
   }
 
+  async #waitForAbandonedCall(worker: Worker): Promise<void> {
+    const { blockage } = this;
+    if (blockage) {
+      this.shared.problems.logRarely("error", `The consumer of ${this.#name} needs a restart`, blockage);
+      // Another process can handle them.
+      this.#leases.release(this.#backlog.removeWaiting());
+    }
+    await this.#backlog.changed.until(() => !worker.isBlocked || this.#stopping.signal.aborted);
+  }
+
   /** Returns undefined if the handler has not begun. */
-  async #apply(message: Received): Promise<Outcome | undefined> {
+  async #apply(message: Received, worker: Worker): Promise<Outcome | undefined> {
     const stopping = this.#stopping.signal;
-    const leave = await this.shared.gate.enter(message.suspect, this.subscription.leaseMs, stopping);
+    const { topic, group, leaseMs } = this.subscription;
+    const leave = await this.shared.gate.enter({ topic, isSuspect: message.suspect, leaseMs }, stopping);
     try {
       if (stopping.aborted || (message.suspect && !(await this.#leases.beginAttempt(message)))) return undefined;
-      return await this.#applier.apply(message, this.#abandoned.signal);
+      worker.busySince = now();
+      return await this.shared.tracing.process(message, group, () => this.#attempt(message, worker));
     } finally {
+      worker.busySince = undefined;
       leave();
     }
+  }
+
+  /** Runs inside the message's span, and so logs a failure itself. */
+  async #attempt(message: Received, worker: Worker): Promise<Outcome> {
+    const { subscription } = this;
+    const abandoned = this.#abandoned.signal;
+    const handle = async (tx: Tx) => {
+      if (message.compression) throw new Reject("The body is damaged, or too large for the broker to decompress.");
+      await worker.call((signal) =>
+        subscription.handler(decode(message, subscription, signal, this.shared.problems), tx),
+      );
+    };
+    const outcome = await this.applier.apply(message, handle, abandoned);
+    if (outcome.kind === "failed" && !abandoned.aborted) this.#failures.log(message, outcome.error);
+    return outcome;
   }
 
   async #settle(message: Received, outcome: Outcome | undefined): Promise<void> {
@@ -163,12 +209,8 @@ export class Consumer<Tx> {
       return;
     }
     this.shared.problems.clear(this.#handling);
-    if (outcome.kind === "applied") {
-      this.#leases.acknowledge(message);
-    } else {
-      this.#failures.log(message, outcome.error);
-      this.#leases.fail(message, outcome.error);
-    }
+    if (outcome.kind === "failed") this.#leases.fail(message, outcome.error);
+    else this.#leases.acknowledge(message);
   }
 
   /** Renewals would hide a handler that hangs, or whose connection has died in silence. */

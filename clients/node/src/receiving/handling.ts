@@ -3,6 +3,8 @@ import { HandlerRun, type Publisher } from "../sending/publisher.js";
 import { isConflict } from "../tables/failures.js";
 import { mark, unmark } from "../tables/mark.js";
 import type { Session } from "../tables/sql.js";
+import type { Interrupter } from "./interrupter.js";
+import { HandlerTimeout } from "./worker.js";
 
 const ENDED =
   "The handler has ended its transaction, or caught an SQL error that did. Some of its work may have committed " +
@@ -28,6 +30,7 @@ export function isVerdict(error: unknown): boolean {
 export async function runHandler(
   db: Session,
   publisher: Pick<Publisher<unknown>, "runs">,
+  interrupter: Pick<Interrupter<unknown>, "unmark">,
   cause: string,
   handle: () => unknown,
 ): Promise<Failure | undefined> {
@@ -43,13 +46,14 @@ export async function runHandler(
     // After a restart of the database, the key may have passed to another handler.
     if (publisher.runs.get(key) === run) publisher.runs.delete(key);
   }
-  const state = await unmark(db);
-  const failure = isVerdict(thrown?.error) ? thrown : (run.failure ?? thrown);
+  const isTimedOut = thrown?.error instanceof HandlerTimeout;
+  const state = await (isTimedOut ? interrupter.unmark(db, key) : unmark(db));
+  const failure = isTimedOut || isVerdict(thrown?.error) ? thrown : (run.failure ?? thrown);
   // A retry would repeat whatever has committed. MySQL itself ends a transaction at a deadlock, and keeps nothing of it.
   if (state === "ended" && !isConflict(thrown?.error)) {
     return { error: new Reject(ENDED, { cause: failure?.error }), isConnectionLost: false };
   }
-  if (failure) return { error: failure.error, isConnectionLost: state === "lost" };
+  if (failure) return { error: failure.error, isConnectionLost: state === "lost" && !isTimedOut };
   if (state === "aborted") return { error: new Error(ABORTED), isConnectionLost: false };
   if (state === "lost") return { error: new Error("The connection to the database is lost."), isConnectionLost: true };
   return undefined;

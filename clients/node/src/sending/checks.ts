@@ -44,8 +44,13 @@ export class Checks {
         });
       } catch (error) {
         if (stopped.aborted) return;
-        if (isHarmless(error as TallyError)) pauseMsMax = UNNEEDED_BACKOFF_MS_MAX;
-        else if (failures >= FAILURES_UNREPORTED) this.problems.report(RECEIVING, error);
+        if (isHarmless(error as TallyError)) {
+          // Without the grant, no heartbeat would ever end the problem of an earlier outage.
+          this.problems.clear(RECEIVING);
+          pauseMsMax = UNNEEDED_BACKOFF_MS_MAX;
+        } else if (failures >= FAILURES_UNREPORTED) {
+          this.problems.report(RECEIVING, error);
+        }
       }
     } while (await sleep(backoffMs(++failures, pauseMsMax), stopped));
   }

@@ -91,7 +91,8 @@ export class HalfMessages {
       messages: [{ ...message, derivedFrom }],
     };
     this.#hasPrepared = true;
-    const call = this.broker.call("Prepare", request);
+    // An open circuit throws here, and leaves nothing to roll back.
+    const call = this.broker.publish("Prepare", request);
     try {
       return await abortable(call, signal);
     } catch (error) {

@@ -1,0 +1,67 @@
+import { readFileSync } from "node:fs";
+import { describe, type Problems } from "../common/problems.js";
+import { check, type Settings } from "../common/settings.js";
+import { now, within } from "../common/time.js";
+import { TallyError } from "../errors.js";
+
+const REREAD_MS = 1_000;
+
+export type TokenSettings = Pick<Settings, "token" | "tokenFile" | "timeoutMs">;
+
+/** Supplies the current access key or JWT. */
+export class Tokens {
+  #fromFile: string | undefined;
+  #readAt = -Infinity;
+
+  /** @throws TallyError if `tokenFile` holds no token */
+  constructor(
+    private readonly settings: TokenSettings,
+    private readonly problems: Problems,
+  ) {
+    if (settings.tokenFile !== undefined) this.#read(settings.tokenFile);
+  }
+
+  /** Returns undefined if the client has no token. */
+  async current(): Promise<string | undefined> {
+    const { token, tokenFile } = this.settings;
+    if (tokenFile !== undefined) {
+      if (now() - this.#readAt >= REREAD_MS) this.#read(tokenFile);
+      return this.#fromFile;
+    }
+    if (token === undefined) return undefined;
+    return checkToken("`token`", typeof token === "function" ? await this.#ask(token) : token);
+  }
+
+  /** Makes the next call read the file again. */
+  expire(): void {
+    this.#readAt = -Infinity;
+  }
+
+  /** The read is synchronous, so that an older one cannot finish last and bring back a deleted key. */
+  #read(path: string): void {
+    this.#readAt = now();
+    try {
+      this.#fromFile = checkToken(path, readFileSync(path, "utf8"));
+    } catch (cause) {
+      if (!this.#fromFile) throw new TallyError(`\`tokenFile\` is unusable: ${describe(cause)}`, { cause });
+      this.problems.logRarely("warn", "`tokenFile` is unusable, so the last token stays in use", describe(cause));
+    }
+  }
+
+  async #ask(source: () => string | Promise<string>): Promise<unknown> {
+    let token: unknown;
+    try {
+      token = await within(this.settings.timeoutMs, Promise.resolve(source()));
+    } catch (cause) {
+      throw new TallyError(`The function for \`token\` has failed: ${describe(cause)}`, { cause, retryable: true });
+    }
+    if (token === undefined) throw new TallyError("The function for `token` gave none in time.", { retryable: true });
+    return token;
+  }
+}
+
+/** Drops whitespace and a BOM. gRPC's own error for a bad token would quote it. */
+function checkToken(what: string, token: unknown): string {
+  check(typeof token === "string" && /^[ -~]+$/.test(token.trim()), `${what} must be one line of printable ASCII.`);
+  return token.trim();
+}

@@ -1,0 +1,118 @@
+import type { Received } from "../broker/protocol.js";
+import { describe, type Problems } from "../common/problems.js";
+import type { Subscription } from "../common/settings.js";
+import { abortable, backoffMs, sleep } from "../common/time.js";
+import { Reject } from "../errors.js";
+import type { Publisher } from "../sending/publisher.js";
+import type { Database } from "../tables/database.js";
+import { explain, isConflict, isConstraintViolation } from "../tables/failures.js";
+import { type Applier, hasMissedBroker, type Outcome } from "./applier.js";
+import { type Failure, isVerdict, runHandler } from "./handling.js";
+import { Inbox, StaleDelivery } from "./inbox.js";
+import { Interrupter } from "./interrupter.js";
+import { HandlerTimeout } from "./worker.js";
+
+const CONFLICT_RETRIES_MAX = 10;
+const CONFLICT_BACKOFF_MS_MAX = 250;
+/** After so many lost connections, the message may be what breaks them. */
+const FREE_LOSSES_MAX = 4;
+const LOSSES_KEPT_MAX = 10_000;
+/** After a time limit, the worker waits no longer for the rollback, because the connection may be dead. */
+const ROLLBACK_MS_MAX = 5_000;
+
+/** Runs a handler in the inbox's transaction, so that its work takes effect once. */
+export class InboxApplier<Tx> implements Applier<Tx> {
+  readonly #inbox: Inbox;
+  readonly #interrupter: Interrupter<Tx>;
+  readonly #lossesById = new Map<string, number>();
+
+  constructor(
+    private readonly subscription: Subscription<Tx>,
+    private readonly database: Database<Tx>,
+    private readonly publisher: Publisher<Tx>,
+    private readonly problems: Problems,
+  ) {
+    this.#inbox = new Inbox(subscription.group, subscription.topic, database, problems);
+    this.#interrupter = new Interrupter(database, problems);
+  }
+
+  async verify(): Promise<void> {
+    await this.#inbox.requireTables();
+    if (this.subscription.timeoutMs) await this.#interrupter.requireSafeAdapter();
+  }
+
+  async apply(message: Received, handle: (tx: Tx) => Promise<void>, abandoned: AbortSignal): Promise<Outcome> {
+    let outcome = await this.#applyOnce(message, handle, abandoned);
+    for (let retries = 0; retries < CONFLICT_RETRIES_MAX && isWorthRepeating(outcome); retries++) {
+      if (!(await sleep(backoffMs(retries, CONFLICT_BACKOFF_MS_MAX), abandoned))) break;
+      outcome = await this.#applyOnce(message, handle, abandoned);
+    }
+    if (outcome.kind === "failed" && !abandoned.aborted) {
+      await this.#inbox.fence(message).catch((error) => {
+        this.problems.logRarely("warn", "The fencing token of a failed attempt was not stored", describe(error));
+      });
+    }
+    return outcome;
+  }
+
+  async #applyOnce(message: Received, handle: (tx: Tx) => Promise<void>, abandoned: AbortSignal): Promise<Outcome> {
+    // An ORM may replace the error of the work with that of its ROLLBACK, so the outcome is kept here.
+    let outcome: Outcome | undefined;
+    let isCommitting = false;
+    let isDuplicate = false;
+    const rollbackOverdue = new AbortController();
+    try {
+      // A handler that is added after the start has not been verified.
+      if (this.subscription.timeoutMs) await this.#interrupter.requireSafeAdapter();
+      const reading = await this.#inbox.readHorizons();
+      const transaction = this.database.adapter.transaction(async (tx) => {
+        const db = this.database.session(tx);
+        let failure: Failure | undefined;
+        try {
+          isDuplicate = !(await this.#inbox.claim(db, message, reading));
+          if (isDuplicate) return;
+          abandoned.throwIfAborted();
+          failure = await runHandler(db, this.publisher, this.#interrupter, message.cause, () => handle(tx));
+          if (!failure) await this.#inbox.confirm(db, message);
+          abandoned.throwIfAborted();
+        } catch (error) {
+          const isRefused = error instanceof Reject || error instanceof StaleDelivery;
+          outcome = isRefused ? { kind: "failed", error } : { kind: "outage", error: explain(error) };
+          throw error;
+        }
+        if (failure) {
+          outcome = this.#judge(message, failure);
+          if (failure.error instanceof HandlerTimeout)
+            setTimeout(() => rollbackOverdue.abort(), ROLLBACK_MS_MAX).unref();
+          throw new Error(`The handler has failed: ${describe(failure.error)}`);
+        }
+        isCommitting = true;
+      });
+      await abortable(Promise.resolve(transaction), rollbackOverdue.signal);
+      return outcome ?? { kind: isDuplicate ? "duplicate" : "applied" };
+    } catch (error) {
+      if (outcome) return outcome;
+      if (!isCommitting) return { kind: "outage", error: explain(error) };
+      // If the COMMIT has succeeded after all, the next delivery is a duplicate.
+      return this.#judge(message, { error, isConnectionLost: !isConstraintViolation(error) });
+    }
+  }
+
+  #judge({ id }: Received, { error, isConnectionLost }: Failure): Outcome {
+    if (isVerdict(error) || isConflict(error)) return { kind: "failed", error };
+    if (hasMissedBroker(error)) return { kind: "outage", error };
+    if (isConnectionLost && this.#isFreeLoss(id)) return { kind: "outage", error: explain(error) };
+    return { kind: "failed", error };
+  }
+
+  #isFreeLoss(id: string): boolean {
+    if (this.#lossesById.size >= LOSSES_KEPT_MAX) this.#lossesById.clear();
+    const losses = (this.#lossesById.get(id) ?? 0) + 1;
+    this.#lossesById.set(id, losses);
+    return losses <= FREE_LOSSES_MAX;
+  }
+}
+
+function isWorthRepeating(outcome: Outcome): boolean {
+  return "error" in outcome && isConflict(outcome.error) && !isVerdict(outcome.error);
+}
