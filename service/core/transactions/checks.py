@@ -21,6 +21,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.check_forwarder import CheckForwarder
 from tallymq.service.core.transactions.producers import AnySession, CheckQueue, OpenCheck, Producers, describe
+from tallymq.service.core.transactions.session_failover import SessionFailover
 from tallymq.service.core.transactions.sessions import Session, Sessions, check_options
 from tallymq.service.core.transactions.shard_checks import ShardChecks
 from tallymq.service.core.upgrade import enable_in_order
@@ -63,6 +64,9 @@ class Checks:
             cluster.shards,
             lambda shard: ShardChecks(cluster, shard, producers, metrics, random, grace_ms, reserved_interval_ms),
         )
+        self._failover = SessionFailover(producers, lambda asked: self.shards[asked.shard].failed_over(asked))
+        producers.on_asked = self._failover.asked
+        producers.on_closed = self._failover.forget
         producers.on_opened = self._opened
         producers.on_emptied = self._emptied
         producers.on_capacity = self._capacity_freed
@@ -71,6 +75,7 @@ class Checks:
     def stop(self) -> None:
         """Stop forwarding checks, and cancel the decisions that are being stored."""
         self._tasks.cancel()
+        self._failover.stop()
         self.forwarder.close()
 
     def due(self, shard: int, check_queue: CheckQueue, due_ms: int) -> None:
@@ -101,6 +106,7 @@ class Checks:
             session.close()
 
     def _opened(self, session: AnySession) -> None:
+        self._failover.fail_over(session)
         for shard in self.shards.values():
             shard.opened(session.check_queue, is_poll=session.is_poll)
 
@@ -123,6 +129,7 @@ class Checks:
     def _answered(
         self, session: AnySession, asked: OpenCheck, commit: int, roll_back: int
     ) -> asyncio.Future[None] | None:
+        self._failover.forget(session)
         self.producers.done(asked)
         if asked.bits & ~(commit | roll_back):
             self._metrics.checks_answered.labels("unknown").inc()

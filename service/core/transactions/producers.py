@@ -7,7 +7,7 @@ this node. Sessions with capacity are kept in a ring, so that picking the next s
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -141,14 +141,17 @@ class _Ring:
 
 
 class Producers:
-    """All sessions known to this node, and the checks in flight. The `on_*` callbacks report changes per queue."""
+    """All sessions known to this node, and the checks in flight. The `on_*` callbacks report changes."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
         self._rings: dict[CheckQueue, _Ring] = {}
         self._left_at = Bounded[int, float](INSTANCES_REMEMBERED_MAX)
         self._open: dict[Place, OpenCheck] = {}
+        self._asked_at: dict[Place, AnySession] = {}
         self._missed: set[Place] = set()
+        self.on_asked: Callable[[AnySession], None] = lambda session: None
+        self.on_closed: Callable[[AnySession], None] = lambda session: None
         self.on_opened: Callable[[AnySession], None] = lambda session: None
         self.on_emptied: Callable[[CheckQueue], None] = lambda check_queue: None
         self.on_capacity: Callable[[CheckQueue], None] = lambda check_queue: None
@@ -182,6 +185,7 @@ class Producers:
 
     def remove(self, session: AnySession) -> None:
         """Unregister a closed session, and remember when its instance was last connected."""
+        self.on_closed(session)
         ring = self._rings[session.check_queue]
         if ring.remove(session):
             self._left_at.put(session.instance, self._now_s())
@@ -191,6 +195,21 @@ class Producers:
         if not ring.instances:
             del self._rings[session.check_queue]
             self.on_emptied(session.check_queue)
+
+    def sessions_of(self, session: AnySession) -> Sequence[AnySession]:
+        """Return all sessions of an open session's instance. Checks use the first."""
+        return self._rings[session.check_queue].instances[session.instance]
+
+    def demote(self, session: AnySession) -> list[OpenCheck]:
+        """Make a session the last choice among those of its instance. End its checks in flight, and return them."""
+        sessions = self._rings[session.check_queue].instances[session.instance]
+        sessions.remove(session)
+        sessions.append(session)
+        self.capacity_freed(sessions[0])
+        ended = [self._open[place] for place, each in self._asked_at.items() if each is session]
+        for asked in ended:
+            self.done(asked)
+        return ended
 
     def capacity_freed(self, session: AnySession) -> None:
         """Note that a session can take more checks."""
@@ -239,9 +258,11 @@ class Producers:
             self._missed.add(place)
         return is_open
 
-    def asked(self, asked: OpenCheck) -> None:
+    def asked(self, session: AnySession, asked: OpenCheck) -> None:
         """Record a check as in flight."""
         self._open[asked.place] = asked
+        self._asked_at[asked.place] = session
+        self.on_asked(session)
 
     def done(self, asked: OpenCheck) -> bool:
         """End a check that was answered or timed out.
@@ -252,6 +273,7 @@ class Producers:
         if self._open.get(asked.place) is not asked:
             return False
         del self._open[asked.place]
+        del self._asked_at[asked.place]
         was_missed = asked.place in self._missed
         self._missed.discard(asked.place)
         return was_missed

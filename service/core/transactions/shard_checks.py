@@ -191,6 +191,10 @@ class ShardChecks:
         """Reschedule a check whose session has closed. The next check is due when the grace period ends."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + self._orphan_ms, counted=False))
 
+    def failed_over(self, asked: OpenCheck) -> None:
+        """Repeat a check at once, because its producer is now asked through another session."""
+        self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms, counted=False))
+
     def not_stored(self, asked: OpenCheck) -> None:
         """Reschedule a check whose answer could not be stored."""
         self._note(CheckSent(asked.index, asked.batch, self._shard.clock_ms + RETRY_MS, counted=False))
@@ -405,7 +409,7 @@ class ShardChecks:
         asked = OpenCheck(self._shard.number, half.index, half.batch, half.instance, half.sequence, bits)
         if not session.ask(asked, check):
             return False
-        self._producers.asked(asked)
+        self._producers.asked(session, asked)
         self._metrics.checks_sent.inc()
         return True
 

@@ -224,7 +224,7 @@ def test_a_late_answer_does_not_end_the_wait_for_the_next_check() -> None:
     producers = Producers(lambda: 0.0)
     first, second = OpenCheck(0, 1, 0, 7, 1, 1), OpenCheck(0, 1, 0, 7, 1, 1)
     for asked in (first, second):
-        producers.asked(asked)
+        producers.asked(None, asked)
         assert producers.miss(asked.place)
         assert producers.done(first) == (asked is first)
     assert producers.miss(second.place)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tallymq.proto import admin_pb2, frames_pb2, messaging_pb2, relay_pb2
-from tallymq.service.core.transactions import check_forwarder
+from tallymq.service.core.transactions import check_forwarder, session_failover
 from tallymq.service.server.node import now_ms
 from tallymq.txn.queries import lookup
 from tests.support.other_node import OtherNode
@@ -72,6 +72,35 @@ async def test_the_preparing_instance_is_asked_on_another_node_before_any_other_
     # Its transactions in doubt wait for it, although the other producer could be asked.
     assert (await transaction(node, id_of(1))).state == admin_pb2.TRANSACTION_STATE_IN_DOUBT
     await other.leave()
+
+
+@pytest.mark.parametrize("opens_late", [False, True])
+async def test_checks_move_from_a_silent_session_to_another_of_the_same_instance(
+    instant: Running, monkeypatch, opens_late: bool
+) -> None:
+    monkeypatch.setattr(session_failover, "SILENCE_S", 0)
+    await instant.create_topic(queue_count=1)
+    elsewhere = OtherNode(instant)
+    await elsewhere.hears()
+    elsewhere.opens(session=5, instance=7)
+    if not opens_late:
+        elsewhere.opens(session=6, instance=7)
+    await prepare(instant, "a")
+    assert (await elsewhere.hears()).question.session == 5
+    if opens_late:
+        await moved(instant, 1)
+        elsewhere.opens(session=6, instance=7)
+
+    repeated = (await elsewhere.hears()).question
+    assert repeated.session == 6
+
+    # Both sessions are silent now, as those of a slow producer are. The first check is not repeated again.
+    half = await prepare(instant, "b", sequence=2)
+    following = (await elsewhere.hears()).question
+    assert following.session == 6
+    assert frames_pb2.Check.FromString(following.check).half == half
+    elsewhere.answers(repeated, commit=b"\x01")
+    await wait_for_state(instant, id_of(0), COMMITTED)
 
 
 async def test_a_disconnected_nodes_sessions_are_dropped_and_others_are_asked(instant_eager: Running) -> None:
