@@ -11,6 +11,11 @@ from tallymq.proto import admin_pb2 as admin
 IDLE_PERCENT_MAX = 35
 """Half the load at which a node counts as saturated, so an idle node has the time for half of that node's work."""
 REBALANCE = "Run `tallymq cluster rebalance`"
+FIXED_SENDERS = (
+    "Some senders use only the shards that a topic was created with: programs that pass their own request ids without "
+    "a layout, RocketMQ's gRPC clients, MQTT at QoS 2, and the Java and Node.js libraries before 0.7.0. "
+    "Upgrade those libraries. The others need a new topic."
+)
 
 
 def uneven_load_notices(cluster_view: Survey) -> Iterator[Notice]:
@@ -71,9 +76,11 @@ def _transfer(saturated: Answer, idle: list[str]) -> str:
 def _skew(saturated: Answer, idle: list[str], cluster_view: Survey) -> str:
     """Return the cause if an idle node leads as many of the topic's queues, so that more would not help; else ""."""
     topic = saturated.report.load.busy_topics[0]
-    if any(_queues_led(cluster_view.node(node), topic) >= _queues_led(saturated, topic) for node in idle):
+    if all(_queues_led(cluster_view.node(node), topic) < _queues_led(saturated, topic) for node in idle):
+        return ""
+    if topic.ordered_by_key:
         return "An idle node leads as many of its queues, so a few keys carry its load. Only other keys can share it."
-    return ""
+    return f"An idle node leads as many of its queues, so a few keys or its senders are the cause. {FIXED_SENDERS}"
 
 
 def _spread(topic: admin.BusyTopic, cluster_view: Survey) -> str:

@@ -43,6 +43,7 @@ def findings(cluster_view):
         (survey([1] * 4, ordered=True), "`tallymq topic create NAME --order key --spread --queues 6`"),
         (survey([1, 7], ordered=True), "`tallymq cluster rebalance`, which places leaders"),
         (survey(range(1, 7), ordered=True), "a few keys carry its load"),
+        (survey(range(1, 7)), "Some senders use only the shards that a topic was created with"),
     ],
 )
 def test_the_notice_gives_the_step_that_helps(cluster_view, advice):

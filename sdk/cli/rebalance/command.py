@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import click
 
+from tallymq._cluster.uneven_load import FIXED_SENDERS
 from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, after_change
@@ -116,6 +117,8 @@ def _steps(plan: Plan) -> list[Item]:
 def _print_plan(printer: Printer, plan: Plan) -> None:
     steps = _steps(plan)
     notes = list(limitations(plan.after))
+    if plan.grown_topics:
+        notes.append(f"The shares assume that senders use the added queues. {FIXED_SENDERS}")
     nodes: list[Item] = [
         {"node": node, "share_before": round(plan.before.shares.get(node, 0.0), 3), "share_after": round(share, 3)}
         for node, share in plan.after.shares.items()

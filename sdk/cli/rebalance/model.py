@@ -35,6 +35,7 @@ class TopicLoad:
     """Why the topic must not get more queues, as a clause."""
     ordered_by_key: bool = False
     has_priorities: bool = False
+    has_unused_queues: bool = False
 
     @cached_property
     def shard_rates(self) -> dict[int, float]:

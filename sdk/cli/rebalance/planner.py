@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from tallymq._base.topics import QUEUES_MAX
 from tallymq._cluster.shard_advice import shards_for
+from tallymq._cluster.uneven_load import FIXED_SENDERS
 from tallymq.cli.rebalance.leaders import Transfers, place_leaders
 from tallymq.cli.rebalance.model import ClusterLoad, Shard, TopicLoad
 
@@ -133,6 +134,8 @@ def limitations(cluster: ClusterLoad) -> Iterator[str]:
 
 def _remedy(topic: TopicLoad, cluster: ClusterLoad) -> str:
     nodes = len(cluster.nodes)
+    if topic.has_unused_queues:
+        return FIXED_SENDERS
     if topic.queue_weights:
         return "A few of its queues carry most of its messages."
     if topic.ordered_by_key:

@@ -121,8 +121,8 @@ def _busy_topic(admin: Admin, topic: Topic, rate: float, earlier: Sequence[Queue
     if _has_keys(admin, topic.name, queues):
         return replace(load, queue_weights=weights, obstacle="its messages have keys, which would change queues")
     if skips_a_leader(queues, sum(stored)):
-        obstacle = "its senders do not use all that it has, as happens with request ids"
-        return replace(load, queue_weights=stored, obstacle=obstacle)
+        obstacle = "its senders do not use all that it has"
+        return replace(load, queue_weights=stored, obstacle=obstacle, has_unused_queues=True)
     # Senders without keys favour a few queues at a time, but use all alike in the long run. So there are no weights.
     return replace(load, obstacle=_topic_obstacle(topic, queues) or client_obstacle(admin, topic.name, groups))
 
