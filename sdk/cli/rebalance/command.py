@@ -23,6 +23,8 @@ from tallymq.cli.rebalance.planner import GOAL, Plan, limitations, make_plan
 from tallymq.cli.rebalance.reading import POLL_S, read_load, read_placement
 
 TRANSFER_ROUNDS_MAX = 10
+GROWTH_TIMEOUT_S_MIN = 60.0
+"""Adding shards or queues waits for dozens of shards, on nodes that may be saturated."""
 SHARE_COLUMNS = (
     Column("NODE", "node"),
     Column("SHARE BEFORE", "share_before", "{:.0%}".format, right=True),
@@ -62,14 +64,15 @@ def _require_no_operation(run: Run) -> None:
 def _carry_out(run: Run, plan: Plan) -> Plan:
     """Add the confirmed shards and queues, and place the leaders. Return what was done."""
     cluster = plan.after
+    timeout_s = max(run.timeout_ms / 1_000, GROWTH_TIMEOUT_S_MIN)
     if len(cluster.shards) > len(plan.before.shards):
         run.printer.say(f"Growing to {len(cluster.shards)} shards.")
-        run.writer.resize_cluster(shard_count=len(cluster.shards))
+        run.writer.resize_cluster(shard_count=len(cluster.shards), timeout_s=timeout_s)
     for _, topic in plan.grown_topics:
         # This waits for elections: a shard without a leader would get no queue.
         read_placement(run)
         run.printer.say(f"Growing topic {topic.name} to {len(topic.queue_shards)} queues.")
-        grown = run.writer.update_topic(topic.name, queues=len(topic.queue_shards))
+        grown = run.writer.update_topic(topic.name, queues=len(topic.queue_shards), timeout_s=timeout_s)
         cluster = cluster.with_queues(topic.name, grown.queue_shards)
     return Plan(plan.before, _transfer_leaders(run, cluster))
 

@@ -31,9 +31,9 @@ def _even_numbers(cluster: ClusterLoad) -> Transfers:
     counts = _leadership_counts(cluster)
     links = _links(cluster)
     for source in sorted(counts, key=counts.__getitem__, reverse=True):
-        for end, chain in _chains(cluster, links, source).items():
-            if counts[source] - counts[end] > 1:
-                return chain
+        chains = [chain for end, chain in _chains(cluster, links, source).items() if counts[source] - counts[end] > 1]
+        if chains:
+            return max(chains, key=lambda each: _gain(cluster, each))
     return {}
 
 

@@ -115,8 +115,9 @@ def limitations(cluster: ClusterLoad) -> Iterator[str]:
         )
     for node in sorted(cluster.drained):
         yield f"{node} is drained, so it leads nothing. `tallymq node undrain {node}` changes that."
-    if not cluster.topics:
-        yield "There is too little traffic to tell which topics need queues. Run this again under the usual load."
+    if not any(topic.is_busy for topic in cluster.topics):
+        yield "Each topic has too little traffic to get more queues. Run this again under the usual load."
+        return
     overloaded = cluster.overloaded(TOLERANCE)
     explained = set[str]()
     for topic in cluster.topics:
@@ -128,7 +129,7 @@ def limitations(cluster: ClusterLoad) -> Iterator[str]:
     if unexplained := [node for node in overloaded if node not in explained]:
         yield (
             f"The share of {', '.join(unexplained)} stays high. "
-            "Existing queues never move, and more queues for any one topic would gain too little."
+            "Existing queues never move, and each topic is too quiet for more, or would gain too little from them."
         )
 
 
