@@ -6,7 +6,7 @@ from typing import ClassVar as _ClassVar, Iterable as _Iterable, Mapping as _Map
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Message(_message.Message):
-    __slots__ = ("topic", "key", "tag", "headers", "body", "delivery_time_ms", "priority", "derived_from", "keys")
+    __slots__ = ("topic", "key", "tag", "headers", "body", "delivery_time_ms", "priority", "derived_from", "keys", "layout")
     class HeadersEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -23,6 +23,7 @@ class Message(_message.Message):
     PRIORITY_FIELD_NUMBER: _ClassVar[int]
     DERIVED_FROM_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
+    LAYOUT_FIELD_NUMBER: _ClassVar[int]
     topic: str
     key: str
     tag: str
@@ -32,7 +33,20 @@ class Message(_message.Message):
     priority: int
     derived_from: str
     keys: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., delivery_time_ms: _Optional[int] = ..., priority: _Optional[int] = ..., derived_from: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ...) -> None: ...
+    layout: str
+    def __init__(self, topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., delivery_time_ms: _Optional[int] = ..., priority: _Optional[int] = ..., derived_from: _Optional[str] = ..., keys: _Optional[_Iterable[str]] = ..., layout: _Optional[str] = ...) -> None: ...
+
+class GetLayoutRequest(_message.Message):
+    __slots__ = ("topic",)
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    topic: str
+    def __init__(self, topic: _Optional[str] = ...) -> None: ...
+
+class GetLayoutReply(_message.Message):
+    __slots__ = ("layout",)
+    LAYOUT_FIELD_NUMBER: _ClassVar[int]
+    layout: str
+    def __init__(self, layout: _Optional[str] = ...) -> None: ...
 
 class SendRequest(_message.Message):
     __slots__ = ("messages", "request_id")

@@ -19,6 +19,11 @@ class BrokerStub(object):
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.SendRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_broker__pb2.SendReply.FromString,
                 )
+        self.GetLayout = channel.unary_unary(
+                '/tallymq.v1.Broker/GetLayout',
+                request_serializer=tallymq_dot_proto_dot_broker__pb2.GetLayoutRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_broker__pb2.GetLayoutReply.FromString,
+                )
         self.Cancel = channel.unary_unary(
                 '/tallymq.v1.Broker/Cancel',
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.CancelRequest.SerializeToString,
@@ -81,6 +86,13 @@ class BrokerServicer(object):
 
     def Send(self, request, context):
         """Stores messages that become visible at once, or at their delivery time.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetLayout(self, request, context):
+        """Returns a topic's layout, which lets a call with a request_id use added shards and avoid those without a leader.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -170,6 +182,11 @@ def add_BrokerServicer_to_server(servicer, server):
                     request_deserializer=tallymq_dot_proto_dot_broker__pb2.SendRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_broker__pb2.SendReply.SerializeToString,
             ),
+            'GetLayout': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetLayout,
+                    request_deserializer=tallymq_dot_proto_dot_broker__pb2.GetLayoutRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_broker__pb2.GetLayoutReply.SerializeToString,
+            ),
             'Cancel': grpc.unary_unary_rpc_method_handler(
                     servicer.Cancel,
                     request_deserializer=tallymq_dot_proto_dot_broker__pb2.CancelRequest.FromString,
@@ -249,6 +266,23 @@ class Broker(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/Send',
             tallymq_dot_proto_dot_broker__pb2.SendRequest.SerializeToString,
             tallymq_dot_proto_dot_broker__pb2.SendReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def GetLayout(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/GetLayout',
+            tallymq_dot_proto_dot_broker__pb2.GetLayoutRequest.SerializeToString,
+            tallymq_dot_proto_dot_broker__pb2.GetLayoutReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -35,6 +35,8 @@ class BrokerStub:
     def __new__(cls, channel: _aio.Channel) -> BrokerAsyncStub: ...
     Send: _grpc.UnaryUnaryMultiCallable[_broker_pb2.SendRequest, _broker_pb2.SendReply]
     """Stores messages that become visible at once, or at their delivery time."""
+    GetLayout: _grpc.UnaryUnaryMultiCallable[_broker_pb2.GetLayoutRequest, _broker_pb2.GetLayoutReply]
+    """Returns a topic's layout, which lets a call with a request_id use added shards and avoid those without a leader."""
     Cancel: _grpc.UnaryUnaryMultiCallable[_broker_pb2.CancelRequest, _broker_pb2.CancelReply]
     """Removes a message that waits for its delivery time. A repeat succeeds for a day."""
     Prepare: _grpc.UnaryUnaryMultiCallable[_broker_pb2.PrepareTransactionRequest, _broker_pb2.PrepareTransactionReply]
@@ -62,6 +64,8 @@ class BrokerAsyncStub(BrokerStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Send: _aio.UnaryUnaryMultiCallable[_broker_pb2.SendRequest, _broker_pb2.SendReply]  # type: ignore[assignment]
     """Stores messages that become visible at once, or at their delivery time."""
+    GetLayout: _aio.UnaryUnaryMultiCallable[_broker_pb2.GetLayoutRequest, _broker_pb2.GetLayoutReply]  # type: ignore[assignment]
+    """Returns a topic's layout, which lets a call with a request_id use added shards and avoid those without a leader."""
     Cancel: _aio.UnaryUnaryMultiCallable[_broker_pb2.CancelRequest, _broker_pb2.CancelReply]  # type: ignore[assignment]
     """Removes a message that waits for its delivery time. A repeat succeeds for a day."""
     Prepare: _aio.UnaryUnaryMultiCallable[_broker_pb2.PrepareTransactionRequest, _broker_pb2.PrepareTransactionReply]  # type: ignore[assignment]
@@ -92,6 +96,14 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.SendReply, _abc.Awaitable[_broker_pb2.SendReply]]:
         """Stores messages that become visible at once, or at their delivery time."""
+
+    @_abc_1.abstractmethod
+    def GetLayout(
+        self,
+        request: _broker_pb2.GetLayoutRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.GetLayoutReply, _abc.Awaitable[_broker_pb2.GetLayoutReply]]:
+        """Returns a topic's layout, which lets a call with a request_id use added shards and avoid those without a leader."""
 
     @_abc_1.abstractmethod
     def Cancel(

@@ -40,7 +40,10 @@ type Message struct {
 	DerivedFrom string `protobuf:"bytes,8,opt,name=derived_from,json=derivedFrom,proto3" json:"derived_from,omitempty"`
 	// Up to 16 search keys of 1 to 255 bytes, such as an order number, for `tallymq message trace` and
 	// `tallymq reconcile --sent-query`. A server before 0.5.0 ignores this field.
-	Keys          []string `protobuf:"bytes,9,rep,name=keys,proto3" json:"keys,omitempty"`
+	Keys []string `protobuf:"bytes,9,rep,name=keys,proto3" json:"keys,omitempty"`
+	// Optional: from GetLayout, and the same in every retry. It replaces `topic`, which must be empty. So a server before
+	// 0.7.0, which would store a retry on another shard, rejects the call with MISSING_FIELD.
+	Layout        string `protobuf:"bytes,10,opt,name=layout,proto3" json:"layout,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -138,6 +141,101 @@ func (x *Message) GetKeys() []string {
 	return nil
 }
 
+func (x *Message) GetLayout() string {
+	if x != nil {
+		return x.Layout
+	}
+	return ""
+}
+
+type GetLayoutRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Topic         string                 `protobuf:"bytes,1,opt,name=topic,proto3" json:"topic,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetLayoutRequest) Reset() {
+	*x = GetLayoutRequest{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetLayoutRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetLayoutRequest) ProtoMessage() {}
+
+func (x *GetLayoutRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetLayoutRequest.ProtoReflect.Descriptor instead.
+func (*GetLayoutRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *GetLayoutRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+type GetLayoutReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Layout        string                 `protobuf:"bytes,1,opt,name=layout,proto3" json:"layout,omitempty"` // Opaque. Use it for new calls for a few seconds. Empty if the topic needs none.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetLayoutReply) Reset() {
+	*x = GetLayoutReply{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetLayoutReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetLayoutReply) ProtoMessage() {}
+
+func (x *GetLayoutReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetLayoutReply.ProtoReflect.Descriptor instead.
+func (*GetLayoutReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *GetLayoutReply) GetLayout() string {
+	if x != nil {
+		return x.Layout
+	}
+	return ""
+}
+
 type SendRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Messages      []*Message             `protobuf:"bytes,1,rep,name=messages,proto3" json:"messages,omitempty"`                    // 1 to 1,000, over any topics, just under 4 MiB in total.
@@ -148,7 +246,7 @@ type SendRequest struct {
 
 func (x *SendRequest) Reset() {
 	*x = SendRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[1]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -160,7 +258,7 @@ func (x *SendRequest) String() string {
 func (*SendRequest) ProtoMessage() {}
 
 func (x *SendRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[1]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -173,7 +271,7 @@ func (x *SendRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendRequest.ProtoReflect.Descriptor instead.
 func (*SendRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{1}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SendRequest) GetMessages() []*Message {
@@ -200,7 +298,7 @@ type SendReply struct {
 
 func (x *SendReply) Reset() {
 	*x = SendReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[2]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -212,7 +310,7 @@ func (x *SendReply) String() string {
 func (*SendReply) ProtoMessage() {}
 
 func (x *SendReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[2]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -225,7 +323,7 @@ func (x *SendReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendReply.ProtoReflect.Descriptor instead.
 func (*SendReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{2}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SendReply) GetMessageIds() []string {
@@ -251,7 +349,7 @@ type CancelRequest struct {
 
 func (x *CancelRequest) Reset() {
 	*x = CancelRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[3]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -263,7 +361,7 @@ func (x *CancelRequest) String() string {
 func (*CancelRequest) ProtoMessage() {}
 
 func (x *CancelRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[3]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -276,7 +374,7 @@ func (x *CancelRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelRequest.ProtoReflect.Descriptor instead.
 func (*CancelRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{3}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CancelRequest) GetMessageId() string {
@@ -295,7 +393,7 @@ type CancelReply struct {
 
 func (x *CancelReply) Reset() {
 	*x = CancelReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[4]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -307,7 +405,7 @@ func (x *CancelReply) String() string {
 func (*CancelReply) ProtoMessage() {}
 
 func (x *CancelReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[4]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -320,7 +418,7 @@ func (x *CancelReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelReply.ProtoReflect.Descriptor instead.
 func (*CancelReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{4}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CancelReply) GetAlreadyCancelled() bool {
@@ -345,7 +443,7 @@ type PrepareTransactionRequest struct {
 
 func (x *PrepareTransactionRequest) Reset() {
 	*x = PrepareTransactionRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[5]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -357,7 +455,7 @@ func (x *PrepareTransactionRequest) String() string {
 func (*PrepareTransactionRequest) ProtoMessage() {}
 
 func (x *PrepareTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[5]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -370,7 +468,7 @@ func (x *PrepareTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareTransactionRequest.ProtoReflect.Descriptor instead.
 func (*PrepareTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{5}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PrepareTransactionRequest) GetProducerGroup() string {
@@ -421,7 +519,7 @@ type PrepareTransactionReply struct {
 
 func (x *PrepareTransactionReply) Reset() {
 	*x = PrepareTransactionReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[6]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +531,7 @@ func (x *PrepareTransactionReply) String() string {
 func (*PrepareTransactionReply) ProtoMessage() {}
 
 func (x *PrepareTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[6]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +544,7 @@ func (x *PrepareTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareTransactionReply.ProtoReflect.Descriptor instead.
 func (*PrepareTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{6}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PrepareTransactionReply) GetTransactionId() string {
@@ -493,7 +591,7 @@ type EndTransactionRequest struct {
 
 func (x *EndTransactionRequest) Reset() {
 	*x = EndTransactionRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[7]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -505,7 +603,7 @@ func (x *EndTransactionRequest) String() string {
 func (*EndTransactionRequest) ProtoMessage() {}
 
 func (x *EndTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[7]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -518,7 +616,7 @@ func (x *EndTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndTransactionRequest.ProtoReflect.Descriptor instead.
 func (*EndTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{7}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *EndTransactionRequest) GetTransactionId() string {
@@ -536,7 +634,7 @@ type EndTransactionReply struct {
 
 func (x *EndTransactionReply) Reset() {
 	*x = EndTransactionReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[8]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -548,7 +646,7 @@ func (x *EndTransactionReply) String() string {
 func (*EndTransactionReply) ProtoMessage() {}
 
 func (x *EndTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[8]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -561,7 +659,7 @@ func (x *EndTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndTransactionReply.ProtoReflect.Descriptor instead.
 func (*EndTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{8}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{10}
 }
 
 type ChecksRequest struct {
@@ -574,7 +672,7 @@ type ChecksRequest struct {
 
 func (x *ChecksRequest) Reset() {
 	*x = ChecksRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[9]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -586,7 +684,7 @@ func (x *ChecksRequest) String() string {
 func (*ChecksRequest) ProtoMessage() {}
 
 func (x *ChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[9]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -599,7 +697,7 @@ func (x *ChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChecksRequest.ProtoReflect.Descriptor instead.
 func (*ChecksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{9}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ChecksRequest) GetProducerGroup() string {
@@ -635,7 +733,7 @@ type TransactionCheck struct {
 
 func (x *TransactionCheck) Reset() {
 	*x = TransactionCheck{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[10]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -647,7 +745,7 @@ func (x *TransactionCheck) String() string {
 func (*TransactionCheck) ProtoMessage() {}
 
 func (x *TransactionCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[10]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -660,7 +758,7 @@ func (x *TransactionCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionCheck.ProtoReflect.Descriptor instead.
 func (*TransactionCheck) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{10}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TransactionCheck) GetTransactionId() string {
@@ -741,7 +839,7 @@ type CheckedMessage struct {
 
 func (x *CheckedMessage) Reset() {
 	*x = CheckedMessage{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -753,7 +851,7 @@ func (x *CheckedMessage) String() string {
 func (*CheckedMessage) ProtoMessage() {}
 
 func (x *CheckedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -766,7 +864,7 @@ func (x *CheckedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedMessage.ProtoReflect.Descriptor instead.
 func (*CheckedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{11}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *CheckedMessage) GetId() string {
@@ -842,7 +940,7 @@ type ReceiveRequest struct {
 
 func (x *ReceiveRequest) Reset() {
 	*x = ReceiveRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +952,7 @@ func (x *ReceiveRequest) String() string {
 func (*ReceiveRequest) ProtoMessage() {}
 
 func (x *ReceiveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +965,7 @@ func (x *ReceiveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveRequest.ProtoReflect.Descriptor instead.
 func (*ReceiveRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{12}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ReceiveRequest) GetTopic() string {
@@ -963,7 +1061,7 @@ type ReceiveReply struct {
 
 func (x *ReceiveReply) Reset() {
 	*x = ReceiveReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -975,7 +1073,7 @@ func (x *ReceiveReply) String() string {
 func (*ReceiveReply) ProtoMessage() {}
 
 func (x *ReceiveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -988,7 +1086,7 @@ func (x *ReceiveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveReply.ProtoReflect.Descriptor instead.
 func (*ReceiveReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{13}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ReceiveReply) GetMessages() []*ReceivedMessage {
@@ -1035,7 +1133,7 @@ type ReceivedMessage struct {
 
 func (x *ReceivedMessage) Reset() {
 	*x = ReceivedMessage{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1047,7 +1145,7 @@ func (x *ReceivedMessage) String() string {
 func (*ReceivedMessage) ProtoMessage() {}
 
 func (x *ReceivedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1060,7 +1158,7 @@ func (x *ReceivedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedMessage.ProtoReflect.Descriptor instead.
 func (*ReceivedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{14}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ReceivedMessage) GetId() string {
@@ -1255,7 +1353,7 @@ type BroadcastRequest struct {
 
 func (x *BroadcastRequest) Reset() {
 	*x = BroadcastRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1267,7 +1365,7 @@ func (x *BroadcastRequest) String() string {
 func (*BroadcastRequest) ProtoMessage() {}
 
 func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1280,7 +1378,7 @@ func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastRequest.ProtoReflect.Descriptor instead.
 func (*BroadcastRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{15}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BroadcastRequest) GetTopic() string {
@@ -1358,7 +1456,7 @@ type BroadcastReply struct {
 
 func (x *BroadcastReply) Reset() {
 	*x = BroadcastReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1370,7 +1468,7 @@ func (x *BroadcastReply) String() string {
 func (*BroadcastReply) ProtoMessage() {}
 
 func (x *BroadcastReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1383,7 +1481,7 @@ func (x *BroadcastReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastReply.ProtoReflect.Descriptor instead.
 func (*BroadcastReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{16}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BroadcastReply) GetMessages() []*ReceivedMessage {
@@ -1423,7 +1521,7 @@ type AckRequest struct {
 
 func (x *AckRequest) Reset() {
 	*x = AckRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1435,7 +1533,7 @@ func (x *AckRequest) String() string {
 func (*AckRequest) ProtoMessage() {}
 
 func (x *AckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1448,7 +1546,7 @@ func (x *AckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRequest.ProtoReflect.Descriptor instead.
 func (*AckRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{17}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *AckRequest) GetReceipts() []string {
@@ -1470,7 +1568,7 @@ type NackRequest struct {
 
 func (x *NackRequest) Reset() {
 	*x = NackRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1482,7 +1580,7 @@ func (x *NackRequest) String() string {
 func (*NackRequest) ProtoMessage() {}
 
 func (x *NackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1495,7 +1593,7 @@ func (x *NackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackRequest.ProtoReflect.Descriptor instead.
 func (*NackRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{18}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *NackRequest) GetReceipts() []string {
@@ -1535,7 +1633,7 @@ type ReleaseLeaseRequest struct {
 
 func (x *ReleaseLeaseRequest) Reset() {
 	*x = ReleaseLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1547,7 +1645,7 @@ func (x *ReleaseLeaseRequest) String() string {
 func (*ReleaseLeaseRequest) ProtoMessage() {}
 
 func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1560,7 +1658,7 @@ func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{19}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReleaseLeaseRequest) GetReceipts() []string {
@@ -1581,7 +1679,7 @@ type ExtendLeaseRequest struct {
 
 func (x *ExtendLeaseRequest) Reset() {
 	*x = ExtendLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1691,7 @@ func (x *ExtendLeaseRequest) String() string {
 func (*ExtendLeaseRequest) ProtoMessage() {}
 
 func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1704,7 @@ func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ExtendLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{20}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExtendLeaseRequest) GetReceipts() []string {
@@ -1638,7 +1736,7 @@ type SettleReply struct {
 
 func (x *SettleReply) Reset() {
 	*x = SettleReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1650,7 +1748,7 @@ func (x *SettleReply) String() string {
 func (*SettleReply) ProtoMessage() {}
 
 func (x *SettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1663,7 +1761,7 @@ func (x *SettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleReply.ProtoReflect.Descriptor instead.
 func (*SettleReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{23}
 }
 
 var File_tallymq_proto_broker_proto protoreflect.FileDescriptor
@@ -1671,7 +1769,7 @@ var File_tallymq_proto_broker_proto protoreflect.FileDescriptor
 const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\n" +
 	"\x1atallymq/proto/broker.proto\x12\n" +
-	"tallymq.v1\"\xcc\x02\n" +
+	"tallymq.v1\"\xe4\x02\n" +
 	"\aMessage\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x10\n" +
@@ -1681,10 +1779,16 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\x10delivery_time_ms\x18\x06 \x01(\x03R\x0edeliveryTimeMs\x12\x1a\n" +
 	"\bpriority\x18\a \x01(\rR\bpriority\x12!\n" +
 	"\fderived_from\x18\b \x01(\tR\vderivedFrom\x12\x12\n" +
-	"\x04keys\x18\t \x03(\tR\x04keys\x1a:\n" +
+	"\x04keys\x18\t \x03(\tR\x04keys\x12\x16\n" +
+	"\x06layout\x18\n" +
+	" \x01(\tR\x06layout\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"]\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"(\n" +
+	"\x10GetLayoutRequest\x12\x14\n" +
+	"\x05topic\x18\x01 \x01(\tR\x05topic\"(\n" +
+	"\x0eGetLayoutReply\x12\x16\n" +
+	"\x06layout\x18\x01 \x01(\tR\x06layout\"]\n" +
 	"\vSendRequest\x12/\n" +
 	"\bmessages\x18\x01 \x03(\v2\x13.tallymq.v1.MessageR\bmessages\x12\x1d\n" +
 	"\n" +
@@ -1819,9 +1923,10 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\breceipts\x18\x01 \x03(\tR\breceipts\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12#\n" +
 	"\rbegin_attempt\x18\x03 \x01(\bR\fbeginAttempt\"\r\n" +
-	"\vSettleReply2\xb5\x06\n" +
+	"\vSettleReply2\xfc\x06\n" +
 	"\x06Broker\x126\n" +
-	"\x04Send\x12\x17.tallymq.v1.SendRequest\x1a\x15.tallymq.v1.SendReply\x12<\n" +
+	"\x04Send\x12\x17.tallymq.v1.SendRequest\x1a\x15.tallymq.v1.SendReply\x12E\n" +
+	"\tGetLayout\x12\x1c.tallymq.v1.GetLayoutRequest\x1a\x1a.tallymq.v1.GetLayoutReply\x12<\n" +
 	"\x06Cancel\x12\x19.tallymq.v1.CancelRequest\x1a\x17.tallymq.v1.CancelReply\x12U\n" +
 	"\aPrepare\x12%.tallymq.v1.PrepareTransactionRequest\x1a#.tallymq.v1.PrepareTransactionReply\x12L\n" +
 	"\x06Commit\x12!.tallymq.v1.EndTransactionRequest\x1a\x1f.tallymq.v1.EndTransactionReply\x12N\n" +
@@ -1849,69 +1954,73 @@ func file_tallymq_proto_broker_proto_rawDescGZIP() []byte {
 	return file_tallymq_proto_broker_proto_rawDescData
 }
 
-var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*Message)(nil),                   // 0: tallymq.v1.Message
-	(*SendRequest)(nil),               // 1: tallymq.v1.SendRequest
-	(*SendReply)(nil),                 // 2: tallymq.v1.SendReply
-	(*CancelRequest)(nil),             // 3: tallymq.v1.CancelRequest
-	(*CancelReply)(nil),               // 4: tallymq.v1.CancelReply
-	(*PrepareTransactionRequest)(nil), // 5: tallymq.v1.PrepareTransactionRequest
-	(*PrepareTransactionReply)(nil),   // 6: tallymq.v1.PrepareTransactionReply
-	(*EndTransactionRequest)(nil),     // 7: tallymq.v1.EndTransactionRequest
-	(*EndTransactionReply)(nil),       // 8: tallymq.v1.EndTransactionReply
-	(*ChecksRequest)(nil),             // 9: tallymq.v1.ChecksRequest
-	(*TransactionCheck)(nil),          // 10: tallymq.v1.TransactionCheck
-	(*CheckedMessage)(nil),            // 11: tallymq.v1.CheckedMessage
-	(*ReceiveRequest)(nil),            // 12: tallymq.v1.ReceiveRequest
-	(*ReceiveReply)(nil),              // 13: tallymq.v1.ReceiveReply
-	(*ReceivedMessage)(nil),           // 14: tallymq.v1.ReceivedMessage
-	(*BroadcastRequest)(nil),          // 15: tallymq.v1.BroadcastRequest
-	(*BroadcastReply)(nil),            // 16: tallymq.v1.BroadcastReply
-	(*AckRequest)(nil),                // 17: tallymq.v1.AckRequest
-	(*NackRequest)(nil),               // 18: tallymq.v1.NackRequest
-	(*ReleaseLeaseRequest)(nil),       // 19: tallymq.v1.ReleaseLeaseRequest
-	(*ExtendLeaseRequest)(nil),        // 20: tallymq.v1.ExtendLeaseRequest
-	(*SettleReply)(nil),               // 21: tallymq.v1.SettleReply
-	nil,                               // 22: tallymq.v1.Message.HeadersEntry
-	nil,                               // 23: tallymq.v1.CheckedMessage.HeadersEntry
-	nil,                               // 24: tallymq.v1.ReceivedMessage.HeadersEntry
+	(*GetLayoutRequest)(nil),          // 1: tallymq.v1.GetLayoutRequest
+	(*GetLayoutReply)(nil),            // 2: tallymq.v1.GetLayoutReply
+	(*SendRequest)(nil),               // 3: tallymq.v1.SendRequest
+	(*SendReply)(nil),                 // 4: tallymq.v1.SendReply
+	(*CancelRequest)(nil),             // 5: tallymq.v1.CancelRequest
+	(*CancelReply)(nil),               // 6: tallymq.v1.CancelReply
+	(*PrepareTransactionRequest)(nil), // 7: tallymq.v1.PrepareTransactionRequest
+	(*PrepareTransactionReply)(nil),   // 8: tallymq.v1.PrepareTransactionReply
+	(*EndTransactionRequest)(nil),     // 9: tallymq.v1.EndTransactionRequest
+	(*EndTransactionReply)(nil),       // 10: tallymq.v1.EndTransactionReply
+	(*ChecksRequest)(nil),             // 11: tallymq.v1.ChecksRequest
+	(*TransactionCheck)(nil),          // 12: tallymq.v1.TransactionCheck
+	(*CheckedMessage)(nil),            // 13: tallymq.v1.CheckedMessage
+	(*ReceiveRequest)(nil),            // 14: tallymq.v1.ReceiveRequest
+	(*ReceiveReply)(nil),              // 15: tallymq.v1.ReceiveReply
+	(*ReceivedMessage)(nil),           // 16: tallymq.v1.ReceivedMessage
+	(*BroadcastRequest)(nil),          // 17: tallymq.v1.BroadcastRequest
+	(*BroadcastReply)(nil),            // 18: tallymq.v1.BroadcastReply
+	(*AckRequest)(nil),                // 19: tallymq.v1.AckRequest
+	(*NackRequest)(nil),               // 20: tallymq.v1.NackRequest
+	(*ReleaseLeaseRequest)(nil),       // 21: tallymq.v1.ReleaseLeaseRequest
+	(*ExtendLeaseRequest)(nil),        // 22: tallymq.v1.ExtendLeaseRequest
+	(*SettleReply)(nil),               // 23: tallymq.v1.SettleReply
+	nil,                               // 24: tallymq.v1.Message.HeadersEntry
+	nil,                               // 25: tallymq.v1.CheckedMessage.HeadersEntry
+	nil,                               // 26: tallymq.v1.ReceivedMessage.HeadersEntry
 }
 var file_tallymq_proto_broker_proto_depIdxs = []int32{
-	22, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
+	24, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
 	0,  // 1: tallymq.v1.SendRequest.messages:type_name -> tallymq.v1.Message
 	0,  // 2: tallymq.v1.PrepareTransactionRequest.messages:type_name -> tallymq.v1.Message
-	11, // 3: tallymq.v1.TransactionCheck.messages:type_name -> tallymq.v1.CheckedMessage
-	23, // 4: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
-	14, // 5: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	24, // 6: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
-	14, // 7: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	1,  // 8: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
-	3,  // 9: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
-	5,  // 10: tallymq.v1.Broker.Prepare:input_type -> tallymq.v1.PrepareTransactionRequest
-	7,  // 11: tallymq.v1.Broker.Commit:input_type -> tallymq.v1.EndTransactionRequest
-	7,  // 12: tallymq.v1.Broker.Rollback:input_type -> tallymq.v1.EndTransactionRequest
-	9,  // 13: tallymq.v1.Broker.Checks:input_type -> tallymq.v1.ChecksRequest
-	12, // 14: tallymq.v1.Broker.Receive:input_type -> tallymq.v1.ReceiveRequest
-	15, // 15: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
-	17, // 16: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
-	18, // 17: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
-	19, // 18: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
-	20, // 19: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
-	2,  // 20: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
-	4,  // 21: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
-	6,  // 22: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
-	8,  // 23: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
-	8,  // 24: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
-	10, // 25: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
-	13, // 26: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
-	16, // 27: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
-	21, // 28: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
-	21, // 29: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
-	21, // 30: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
-	21, // 31: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
-	20, // [20:32] is the sub-list for method output_type
-	8,  // [8:20] is the sub-list for method input_type
+	13, // 3: tallymq.v1.TransactionCheck.messages:type_name -> tallymq.v1.CheckedMessage
+	25, // 4: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
+	16, // 5: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
+	26, // 6: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
+	16, // 7: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
+	3,  // 8: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
+	1,  // 9: tallymq.v1.Broker.GetLayout:input_type -> tallymq.v1.GetLayoutRequest
+	5,  // 10: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
+	7,  // 11: tallymq.v1.Broker.Prepare:input_type -> tallymq.v1.PrepareTransactionRequest
+	9,  // 12: tallymq.v1.Broker.Commit:input_type -> tallymq.v1.EndTransactionRequest
+	9,  // 13: tallymq.v1.Broker.Rollback:input_type -> tallymq.v1.EndTransactionRequest
+	11, // 14: tallymq.v1.Broker.Checks:input_type -> tallymq.v1.ChecksRequest
+	14, // 15: tallymq.v1.Broker.Receive:input_type -> tallymq.v1.ReceiveRequest
+	17, // 16: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
+	19, // 17: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
+	20, // 18: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
+	21, // 19: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
+	22, // 20: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
+	4,  // 21: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
+	2,  // 22: tallymq.v1.Broker.GetLayout:output_type -> tallymq.v1.GetLayoutReply
+	6,  // 23: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
+	8,  // 24: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
+	10, // 25: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
+	10, // 26: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
+	12, // 27: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
+	15, // 28: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
+	18, // 29: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
+	23, // 30: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
+	23, // 31: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
+	23, // 32: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
+	23, // 33: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
+	21, // [21:34] is the sub-list for method output_type
+	8,  // [8:21] is the sub-list for method input_type
 	8,  // [8:8] is the sub-list for extension type_name
 	8,  // [8:8] is the sub-list for extension extendee
 	0,  // [0:8] is the sub-list for field type_name
@@ -1928,7 +2037,7 @@ func file_tallymq_proto_broker_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_broker_proto_rawDesc), len(file_tallymq_proto_broker_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   25,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,18 +22,19 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Broker_Send_FullMethodName     = "/tallymq.v1.Broker/Send"
-	Broker_Cancel_FullMethodName   = "/tallymq.v1.Broker/Cancel"
-	Broker_Prepare_FullMethodName  = "/tallymq.v1.Broker/Prepare"
-	Broker_Commit_FullMethodName   = "/tallymq.v1.Broker/Commit"
-	Broker_Rollback_FullMethodName = "/tallymq.v1.Broker/Rollback"
-	Broker_Checks_FullMethodName   = "/tallymq.v1.Broker/Checks"
-	Broker_Receive_FullMethodName  = "/tallymq.v1.Broker/Receive"
-	Broker_Read_FullMethodName     = "/tallymq.v1.Broker/Read"
-	Broker_Ack_FullMethodName      = "/tallymq.v1.Broker/Ack"
-	Broker_Nack_FullMethodName     = "/tallymq.v1.Broker/Nack"
-	Broker_Release_FullMethodName  = "/tallymq.v1.Broker/Release"
-	Broker_Extend_FullMethodName   = "/tallymq.v1.Broker/Extend"
+	Broker_Send_FullMethodName      = "/tallymq.v1.Broker/Send"
+	Broker_GetLayout_FullMethodName = "/tallymq.v1.Broker/GetLayout"
+	Broker_Cancel_FullMethodName    = "/tallymq.v1.Broker/Cancel"
+	Broker_Prepare_FullMethodName   = "/tallymq.v1.Broker/Prepare"
+	Broker_Commit_FullMethodName    = "/tallymq.v1.Broker/Commit"
+	Broker_Rollback_FullMethodName  = "/tallymq.v1.Broker/Rollback"
+	Broker_Checks_FullMethodName    = "/tallymq.v1.Broker/Checks"
+	Broker_Receive_FullMethodName   = "/tallymq.v1.Broker/Receive"
+	Broker_Read_FullMethodName      = "/tallymq.v1.Broker/Read"
+	Broker_Ack_FullMethodName       = "/tallymq.v1.Broker/Ack"
+	Broker_Nack_FullMethodName      = "/tallymq.v1.Broker/Nack"
+	Broker_Release_FullMethodName   = "/tallymq.v1.Broker/Release"
+	Broker_Extend_FullMethodName    = "/tallymq.v1.Broker/Extend"
 )
 
 // BrokerClient is the client API for Broker service.
@@ -42,6 +43,8 @@ const (
 type BrokerClient interface {
 	// Stores messages that become visible at once, or at their delivery time.
 	Send(ctx context.Context, in *SendRequest, opts ...grpc.CallOption) (*SendReply, error)
+	// Returns a topic's layout, which lets a call with a request_id use added shards and avoid those without a leader.
+	GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*GetLayoutReply, error)
 	// Removes a message that waits for its delivery time. A repeat succeeds for a day.
 	Cancel(ctx context.Context, in *CancelRequest, opts ...grpc.CallOption) (*CancelReply, error)
 	// Stores messages as one transaction. They stay invisible until it is committed.
@@ -77,6 +80,16 @@ func (c *brokerClient) Send(ctx context.Context, in *SendRequest, opts ...grpc.C
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(SendReply)
 	err := c.cc.Invoke(ctx, Broker_Send_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *brokerClient) GetLayout(ctx context.Context, in *GetLayoutRequest, opts ...grpc.CallOption) (*GetLayoutReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetLayoutReply)
+	err := c.cc.Invoke(ctx, Broker_GetLayout_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -208,6 +221,8 @@ func (c *brokerClient) Extend(ctx context.Context, in *ExtendLeaseRequest, opts 
 type BrokerServer interface {
 	// Stores messages that become visible at once, or at their delivery time.
 	Send(context.Context, *SendRequest) (*SendReply, error)
+	// Returns a topic's layout, which lets a call with a request_id use added shards and avoid those without a leader.
+	GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutReply, error)
 	// Removes a message that waits for its delivery time. A repeat succeeds for a day.
 	Cancel(context.Context, *CancelRequest) (*CancelReply, error)
 	// Stores messages as one transaction. They stay invisible until it is committed.
@@ -241,6 +256,9 @@ type UnimplementedBrokerServer struct{}
 
 func (UnimplementedBrokerServer) Send(context.Context, *SendRequest) (*SendReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Send not implemented")
+}
+func (UnimplementedBrokerServer) GetLayout(context.Context, *GetLayoutRequest) (*GetLayoutReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetLayout not implemented")
 }
 func (UnimplementedBrokerServer) Cancel(context.Context, *CancelRequest) (*CancelReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Cancel not implemented")
@@ -310,6 +328,24 @@ func _Broker_Send_Handler(srv interface{}, ctx context.Context, dec func(interfa
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(BrokerServer).Send(ctx, req.(*SendRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Broker_GetLayout_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetLayoutRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrokerServer).GetLayout(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Broker_GetLayout_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrokerServer).GetLayout(ctx, req.(*GetLayoutRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -515,6 +551,10 @@ var Broker_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Send",
 			Handler:    _Broker_Send_Handler,
+		},
+		{
+			MethodName: "GetLayout",
+			Handler:    _Broker_GetLayout_Handler,
 		},
 		{
 			MethodName: "Cancel",

@@ -34,6 +34,7 @@ from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.compression import count_fitting, with_plain_body
 from tallymq.service.core.simple.dead_letters import DeadLetters
 from tallymq.service.core.simple.errors import hints, not_definite, outcomes
+from tallymq.service.core.simple.layouts import current_layout
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Read, Received, Sent, TransactionCheck
 from tallymq.service.core.simple.produce import Producer
 from tallymq.service.core.simple.records import check_database, received_messages
@@ -78,6 +79,14 @@ class SimpleBroker:
         """
         with hints():
             return await self._producer.send(principal, messages, request_id)
+
+    async def layout(self, principal: Principal, topic: str) -> str:
+        """Return the value for `Message.layout` in new calls."""
+        with hints():
+            found = await self._forwarding.topic(principal, topic)
+            # That may have come from a cache, so a node checks the caller's current grants.
+            await self._forwarding.route(principal, [topic])
+        return current_layout(found, self._forwarding.directory)
 
     async def send_one(self, principal: Principal, message: Message, *, request_id: str) -> str:
         """Like `send`, and return the message's id. Concurrent calls share frames, which makes them much cheaper.

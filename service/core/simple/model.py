@@ -30,6 +30,8 @@ class Message(Struct, frozen=True):
     """If a handler publishes it: the incoming message's `cause`, a colon and a position."""
     database: str = ""
     """The id of its transaction's database. `SimpleBroker.prepare` validates and sets it."""
+    layout: str = ""
+    """From `SimpleBroker.layout`. It fixes the queues that a call with a request id chooses from."""
 
 
 class Extras(Struct, frozen=True):

@@ -15,6 +15,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.layout import first_count
 from tallymq.proto.broker_logic.model import EncodedBatch
 from tallymq.proto.request_ids import choice_of
+from tallymq.service.core.simple.layouts import Layout
 from tallymq.service.core.simple.model import Message
 from tallymq.txn.model.answers import TopicInfo
 
@@ -36,15 +37,17 @@ def place(
     topics: Mapping[str, TopicInfo],
     spread: int,
     chosen: int | None = None,
+    avoided: frozenset[int] = frozenset(),
 ) -> list[Part]:
     """Return the frames for a call; the first begins with the first message. Raises Refused KEY_MISSING.
 
     The result depends only on the arguments. `spread` is any number, and selects the queues of messages without a key.
+    Those go to the `avoided` shards only if their topic has no other.
     If the caller has `chosen` a queue of the call's one topic, all go there, unless the topic is ordered by key.
     """
     first = topics[messages[0].topic]
     if chosen is None or first.ordered_by_key:
-        queues = _queues(messages, topics, spread)
+        queues = _queues(messages, topics, spread, avoided)
     else:
         queues = [chosen % len(first.queue_shards)] * len(messages)
     by_shard: dict[int, dict[tuple[str, int], list[int]]] = {}
@@ -69,17 +72,26 @@ def place(
 
 
 def place_repeatably(
-    messages: Sequence[Message], records: Sequence[bytes], topics: Mapping[str, TopicInfo], spread: int
+    messages: Sequence[Message],
+    records: Sequence[bytes],
+    topics: Mapping[str, TopicInfo],
+    spread: int,
+    layouts: Mapping[str, Layout],
 ) -> list[Part]:
     """Like `place`, but the shards and message positions stay the same when queues are added, as a request id needs.
 
-    The frames are laid out over the queues that each topic was created with. A batch then moves to an added queue on
-    its shard if all its messages would have gone there.
+    The frames are laid out over the queues of each topic's layout, or else those that it was created with. A batch then
+    moves to an added queue on its shard if all its messages would have gone there.
     """
-    original = {
-        name: replace(each, queue_shards=each.queue_shards[: first_count(each)]) for name, each in topics.items()
-    }
-    parts = place(messages, records, original, spread)
+    fixed = {}
+    avoided = frozenset[int]()
+    for name, topic in topics.items():
+        queue_count = first_count(topic)
+        if name in layouts:
+            queue_count = layouts[name].queue_count
+            avoided |= layouts[name].avoided
+        fixed[name] = replace(topic, queue_shards=topic.queue_shards[:queue_count])
+    parts = place(messages, records, fixed, spread, avoided=avoided)
     for part in parts:
         indexes = iter(part.messages)
         for position, batch in enumerate(part.batches):
@@ -99,7 +111,9 @@ def queue_of_key(key: str, queue_count: int) -> int:
     return xxhash.xxh64_intdigest(key.encode(), 0) % queue_count
 
 
-def _queues(messages: Sequence[Message], topics: Mapping[str, TopicInfo], spread: int) -> list[int]:
+def _queues(
+    messages: Sequence[Message], topics: Mapping[str, TopicInfo], spread: int, avoided: frozenset[int]
+) -> list[int]:
     """Return each message's queue. A topic's messages without a key share one, on a shard in use if possible."""
     queues: list[int | None] = []
     used: set[int] = set()
@@ -115,20 +129,23 @@ def _queues(messages: Sequence[Message], topics: Mapping[str, TopicInfo], spread
         else:
             queues.append(None)
             keyless[topic.name] = topic
-    chosen = _keyless_queues(list(keyless.values()), used, spread) if keyless else {}
+    chosen = _keyless_queues(list(keyless.values()), used, spread, avoided) if keyless else {}
     return [chosen[each.topic] if queue is None else queue for each, queue in zip(messages, queues, strict=True)]
 
 
-def _keyless_queues(topics: Sequence[TopicInfo], used: set[int], spread: int) -> dict[str, int]:
+def _keyless_queues(
+    topics: Sequence[TopicInfo], used: set[int], spread: int, avoided: frozenset[int]
+) -> dict[str, int]:
     """Choose a queue per topic. A topic that has none on the `used` shards adds the shard that most topics share."""
     shared = Counter(shard for topic in topics for shard in set(topic.queue_shards))
     chosen = {}
     for topic in topics:
         shards = topic.queue_shards
-        candidates = [queue for queue, shard in enumerate(shards) if shard in used]
+        usable = {*shards} - avoided or {*shards}
+        candidates = [queue for queue, shard in enumerate(shards) if shard in usable and shard in used]
         if not candidates:
-            most = max([shared[shard] for shard in shards])
-            candidates = [queue for queue, shard in enumerate(shards) if shared[shard] == most]
+            most = max([shared[shard] for shard in usable])
+            candidates = [queue for queue, shard in enumerate(shards) if shard in usable and shared[shard] == most]
         # Hashed with the name, so that the choice of a shard does not determine the choice within it.
         chosen[topic.name] = candidates[choice_of(topic.name, spread) % len(candidates)]
         used.add(shards[chosen[topic.name]])

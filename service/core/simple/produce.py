@@ -25,6 +25,7 @@ from tallymq.service.core.produce.identities import for_producer
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.deadlines import Deadlines
 from tallymq.service.core.simple.errors import not_definite, outcomes, without_frames
+from tallymq.service.core.simple.layouts import layouts_in_force, layouts_of, leaderless_shards
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Sent
 from tallymq.service.core.simple.placement import Part, place, place_repeatably
 from tallymq.service.core.simple.records import encode_many_records, encode_records, message_id
@@ -246,16 +247,18 @@ class Producer:
         # Independent of the content, so that a request id that is reused for the same topic meets its first use.
         spread = spread_of(request_id) if request_id else self._random.getrandbits(64)
         names = dict.fromkeys([message.topic for message in messages])
+        layouts = layouts_of(messages)
         attempt = 0
         while True:
             topics = {name: await self._forwarding.topic(principal, name) for name in names}
             try:
                 windowed = None if request is None else with_window(request, topics.values())
-                if request and queue is None:
-                    parts = place_repeatably(messages, records, topics, spread)
+                if queue is not None:
+                    parts = place(messages, records, topics, spread, queue)
+                elif request:
+                    parts = place_repeatably(messages, records, topics, spread, layouts_in_force(layouts, topics))
                 else:
-                    chosen = self._favoured_queue(messages, topics) if queue is None else queue
-                    parts = place(messages, records, topics, spread, chosen)
+                    parts = self._place_freely(messages, records, topics, spread)
                 return await store(parts, windowed, attempt)
             except Refused as error:
                 attempt += 1
@@ -264,6 +267,18 @@ class Producer:
                     raise without_frames(error) from None
             for name in names:
                 self._forwarding.directory.forget(name)
+
+    def _place_freely(
+        self, messages: Sequence[Message], records: Sequence[bytes], topics: Mapping[str, TopicInfo], spread: int
+    ) -> list[Part]:
+        """Place a call that has no request id, so that no retry needs to find it."""
+        directory = self._forwarding.directory
+        parts = place(messages, records, topics, spread, self._favoured_queue(messages, topics))
+        if all(directory.leader(part.shard) for part in parts):
+            return parts
+        avoided = frozenset([shard for topic in topics.values() for shard in leaderless_shards(topic, directory)])
+        # A new number, because the ones that led here would select only some of the other queues.
+        return place(messages, records, topics, self._random.getrandbits(64), avoided=avoided)
 
     def _favoured_queue(self, messages: Sequence[Message], topics: Mapping[str, TopicInfo]) -> int | None:
         """Return the queue for a call with one topic and no keys, if the cluster is large enough to favour one."""

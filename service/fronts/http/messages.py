@@ -41,6 +41,7 @@ DerivedFrom = Annotated[
 ]
 SearchKeys = Annotated[list[str], Meta(description="Up to 16 search keys, such as an order number.")]
 RequestId = Annotated[str, Meta(description="A retry with the same value is stored once.")]
+Layout = Annotated[str, Meta(description="With a request id: the topic's layout, the same in every retry.")]
 StringForm = Annotated[
     str,
     Meta(pattern="^[0-9]{1,19}$", description="The same number in decimal digits, which JavaScript does not round."),
@@ -66,6 +67,7 @@ class NewMessage(Arguments):
     priority: Priority = 0
     derived_from: DerivedFrom = ""
     keys: SearchKeys = msgspec.field(default_factory=list)
+    layout: Layout = ""
 
 
 class PublishParameters(Arguments):
@@ -82,6 +84,7 @@ class PublishParameters(Arguments):
     request_id: RequestId = ""
     derived_from: DerivedFrom = ""
     keys: SearchKeys = msgspec.field(default_factory=list)
+    layout: Layout = ""
 
 
 class Content(Struct, kw_only=True):
@@ -154,6 +157,7 @@ def from_request(request: web.Request, given: PublishParameters, body: bytes) ->
             given.priority,
             given.keys,
             derived_from=given.derived_from,
+            layout=given.layout,
         )
         for own, data in events
     ]
@@ -231,6 +235,7 @@ def _from_json(given: NewMessage, place: str) -> Message:
         given.priority,
         given.keys,
         derived_from=given.derived_from,
+        layout=given.layout,
     )
 
 

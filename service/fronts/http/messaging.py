@@ -56,6 +56,12 @@ class SendRequest(Arguments):
     request_id: RequestId = ""
 
 
+class LayoutReply(Struct):
+    """Pass `layout` with the topic's new messages for a few seconds. It is empty if the topic needs none."""
+
+    layout: str
+
+
 class PrepareRequest(Arguments):
     """1 to 1,000 messages over any topics that form one transaction."""
 
@@ -209,6 +215,10 @@ async def _send(call: Call) -> Sent:
     return await call.core.simple.send(call.principal, found, request_id=_request_id(call))
 
 
+async def _layout(call: Call) -> LayoutReply:
+    return LayoutReply(await call.core.simple.layout(call.principal, call.parameters.topic))
+
+
 async def _prepare_message(call: Call) -> Prepared:
     given = call.parameters
     found = messages.from_request(call.request, given, call.body)
@@ -359,6 +369,16 @@ MESSAGING_ROUTES = (
     ),
     _batch(
         "/v1/messages", "Send", "Stores a batch of messages.", _send, body=SendRequest, reply=Sent, call="Broker.Send"
+    ),
+    Route(
+        "GET",
+        "/v1/topics/{topic}/layout",
+        "GetLayout",
+        "Returns the layout that lets a call with a request id use added shards and avoid those without a leader.",
+        _layout,
+        TopicParameter,
+        reply=LayoutReply,
+        call="Broker.GetLayout",
     ),
     _bare(
         "/v1/topics/{topic}/transactions",

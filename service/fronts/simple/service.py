@@ -11,6 +11,8 @@ from tallymq.proto.broker_logic.validation import check_heartbeat, check_items
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
+from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.simple.layouts import topic_of_layout
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, TransactionCheck, fields_of
 from tallymq.service.core.transactions.sessions import unless_stalled
 from tallymq.service.fronts.grpc.calls import Calls, GenericHandler, Writer, read_first
@@ -40,6 +42,7 @@ class _Handlers:
             SERVICE, core, limits, metric_prefix="Broker.", full_text=True, reads={"Read"}, leases={"Receive"}
         )
         calls.unary("Send", broker_pb2.SendRequest, self.send, bytes_max=RECEIVE_BYTES_MAX)
+        calls.unary("GetLayout", broker_pb2.GetLayoutRequest, self.get_layout)
         calls.unary("Cancel", broker_pb2.CancelRequest, self.cancel)
         calls.unary("Prepare", broker_pb2.PrepareTransactionRequest, self.prepare, bytes_max=RECEIVE_BYTES_MAX)
         calls.unary("Commit", broker_pb2.EndTransactionRequest, self.commit)
@@ -57,6 +60,9 @@ class _Handlers:
     async def send(self, request: broker_pb2.SendRequest, principal: Principal) -> broker_pb2.SendReply:
         sent = await self._simple.send(principal, _messages(request.messages), request_id=request.request_id)
         return broker_pb2.SendReply(**asdict(sent))
+
+    async def get_layout(self, request: broker_pb2.GetLayoutRequest, principal: Principal) -> broker_pb2.GetLayoutReply:
+        return broker_pb2.GetLayoutReply(layout=await self._simple.layout(principal, request.topic))
 
     async def cancel(self, request: broker_pb2.CancelRequest, principal: Principal) -> broker_pb2.CancelReply:
         return broker_pb2.CancelReply(already_cancelled=await self._simple.cancel(principal, request.message_id))
@@ -150,7 +156,7 @@ def _messages(given: Sequence[broker_pb2.Message]) -> list[Message]:
     check_items(len(given), 1, MESSAGES_MAX, "messages")
     return [
         Message(
-            each.topic,
+            _topic_in_layout(each) if each.layout else each.topic,
             each.body,
             each.key,
             each.tag,
@@ -159,9 +165,17 @@ def _messages(given: Sequence[broker_pb2.Message]) -> list[Message]:
             each.priority,
             each.keys,
             derived_from=each.derived_from,
+            layout=each.layout,
         )
         for each in given
     ]
+
+
+def _topic_in_layout(message: broker_pb2.Message) -> str:
+    if message.topic:
+        # An older server would accept such a message and ignore its layout, so a retry could be stored twice.
+        raise Refused(Error.MALFORMED_REQUEST, "a message with a layout must leave topic empty")
+    return topic_of_layout(message.layout)
 
 
 def _check_message(check: TransactionCheck) -> broker_pb2.TransactionCheck:

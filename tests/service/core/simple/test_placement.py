@@ -22,6 +22,16 @@ def test_keyless_messages_use_one_shard_that_all_their_topics_share_and_all_of_i
     assert queues == {0, 1, 2, 3}
 
 
+def test_only_keyless_messages_avoid_shards_and_only_if_their_topic_has_others():
+    def shards_of(message):
+        return {place([message], [b"r"], TOPICS, spread, avoided=frozenset({2, 3}))[0].shard for spread in range(50)}
+
+    assert shards_of(Message("a")) == {0, 1}
+    assert shards_of(Message("c")) == {2, 3}
+    for key in "abcdefgh":
+        assert shards_of(Message("a", key=key)) == {queue_of_key(key.encode(), 4)}
+
+
 def test_keyless_messages_follow_a_keyed_one():
     for key in map(str, range(20)):
         (part,) = parts_of([Message("a"), Message("a", key=key)])
