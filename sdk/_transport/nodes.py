@@ -131,7 +131,7 @@ class PerNode:
                 problem, pause_s, retry = "the credential was replaced", 0.0, 0
             except Unreachable as error:
                 problem, is_down = str(error), True
-                warn_time = self._unreachable(error, next_warning or began + WARN_AFTER_S)
+                warn_time = self._unreachable(address, error, next_warning or began + WARN_AFTER_S)
             except (TallyError, *BROKEN) as error:
                 problem = str(error) or type(error).__name__
                 if isinstance(error, Refused) and error.retry_after_s:
@@ -176,11 +176,15 @@ class PerNode:
             self._rejected_warn_time = now + WARN_EVERY_S
             log.warning("%s is rejected: %s", self._what, error)
 
-    def _unreachable(self, error: Unreachable, warn_time: float) -> float:
+    def _unreachable(self, address: str, error: Unreachable, warn_time: float) -> float:
         """Warn if `warn_time` (loop time) has come; return when the next warning is due."""
         if len(self._routes.node_addresses()) == 1:
             # The only node may answer at another of the program's addresses.
             self._routes.refresh_soon()
+        leaders = self._routes.leaders.values()
+        if leaders and address not in leaders and not self._routes.avoided:
+            # Other nodes lead all shards, so nothing waits for this one.
+            return asyncio.get_running_loop().time() + WARN_AFTER_S
         return self._warn(error, warn_time)
 
     def _warn(self, error: Exception, warn_time: float) -> float:
