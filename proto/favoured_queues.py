@@ -6,7 +6,8 @@ message than a node that leads three. The favoured shard changes with the broker
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import secrets
+from collections.abc import Callable, Container, Sequence
 
 import xxhash
 
@@ -35,3 +36,10 @@ def favoured_queue(
     # Hashed, or an hourly job would find the same queue favoured every time.
     favoured = siblings[xxhash.xxh64_intdigest(b"%d" % (time_ms // TURN_MS)) % len(siblings)]
     return queue if queue_shards[favoured] == queue_shards[queue] else favoured
+
+
+def queue_with_leader(queue: int, queue_shards: Sequence[int], leaderless: Container[int]) -> int:
+    """Return `queue`, or a random other one if its shard is `leaderless` and the other's is not."""
+    if queue_shards[queue] not in leaderless:
+        return queue
+    return secrets.choice([each for each, shard in enumerate(queue_shards) if shard not in leaderless] or [queue])

@@ -46,6 +46,8 @@ type view struct {
 	leaders map[uint32]target
 	// led is the inverse of leaders.
 	led map[target][]uint32
+	// avoided has the shards that had no working leader at the latest news, even if leaders still has the former one.
+	avoided []uint32
 	// nodes are the targets that sessions and subscriptions need a stream to.
 	nodes []target
 	// changed is closed when another view replaces this one.
@@ -246,6 +248,11 @@ func (b *broker) publishView() {
 			next.leaders[number] = target{address: n.address}
 		}
 	}
+	for _, shard := range b.route.GetShards() {
+		if _, ok := next.leaders[shard.Shard]; !ok || shard.Leader == "" {
+			next.avoided = append(next.avoided, shard.Shard)
+		}
+	}
 	for number, at := range next.leaders {
 		next.led[at] = append(next.led[at], number)
 	}
@@ -259,7 +266,8 @@ func (b *broker) publishView() {
 		b.client.logRarely(slog.LevelInfo, "", "tallymq: forwarding, because a leader cannot be reached at the address "+
 			"that it advertises", "through", b.entry)
 	}
-	if old := b.view.Load(); !maps.Equal(old.leaders, next.leaders) || !slices.Equal(old.nodes, next.nodes) {
+	if old := b.view.Load(); !maps.Equal(old.leaders, next.leaders) || !slices.Equal(old.nodes, next.nodes) ||
+		!slices.Equal(old.avoided, next.avoided) {
 		b.view.Store(next)
 		close(old.changed)
 	}

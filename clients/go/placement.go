@@ -5,6 +5,8 @@ import (
 	"strconv"
 
 	"github.com/cespare/xxhash/v2"
+
+	pb "tallymq.example/tallymq/tallymqv1"
 )
 
 const (
@@ -17,6 +19,29 @@ const (
 
 func queueOfKey(key string, queueCount uint32) uint32 {
 	return uint32(xxhash.Sum64String(key) % uint64(queueCount))
+}
+
+// keylessQueue returns the queue for a run of messages without a key. Its shard has a leader, if possible.
+func (v *view) keylessQueue(run uint32, route *pb.RouteTopic, timeMs int64) uint32 {
+	count := uint32(len(route.QueueShards))
+	queue := run % count
+	if route.MayFavour {
+		queue = v.favouredQueue(queue, route.QueueShards, timeMs)
+	}
+	if !slices.Contains(v.avoided, route.QueueShards[queue]) {
+		return queue
+	}
+	var others []uint32
+	for each, shard := range route.QueueShards {
+		if !slices.Contains(v.avoided, shard) {
+			others = append(others, uint32(each))
+		}
+	}
+	if len(others) == 0 {
+		return queue
+	}
+	// Another queue stands in for it in each round, so that they share its load.
+	return others[run/count%uint32(len(others))]
 }
 
 // favouredQueue returns the queue to use in place of the one that was chosen for a message without a key.

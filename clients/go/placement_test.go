@@ -1,6 +1,41 @@
 package tallymq
 
-import "testing"
+import (
+	"slices"
+	"testing"
+
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+func TestMessagesWithoutAKeyAvoidAShardUntilItHasALeaderAgain(t *testing.T) {
+	b := &broker{nodes: map[string]*node{"a": {address: "a", reach: direct}}, shards: map[uint32]*pb.RouteShard{}}
+	b.view.Store(&view{changed: make(chan struct{})})
+	topic := &pb.RouteTopic{QueueShards: []uint32{0, 1, 2}}
+	for _, shard := range topic.QueueShards {
+		b.shards[shard] = &pb.RouteShard{Shard: shard, Leader: "a"}
+	}
+	for _, step := range []struct {
+		leaders []string
+		wanted  []int
+	}{
+		{[]string{"a", "", "a"}, []int{6, 0, 6}},
+		{[]string{"a", "a", "a"}, []int{4, 4, 4}},
+		{[]string{"", "", ""}, []int{4, 4, 4}},
+	} {
+		b.route = &pb.RouteReply{}
+		for shard, leader := range step.leaders {
+			b.route.Shards = append(b.route.Shards, &pb.RouteShard{Shard: uint32(shard), Leader: leader})
+		}
+		b.publishView()
+		counts := make([]int, 3)
+		for run := range uint32(12) {
+			counts[b.view.Load().keylessQueue(run, topic, 0)]++
+		}
+		if !slices.Equal(counts, step.wanted) {
+			t.Errorf("with the leaders %q, the queues got %v runs, not %v", step.leaders, counts, step.wanted)
+		}
+	}
+}
 
 func TestMessagesWithoutAKeyKeepToOneShardOfEachLeaderAndReachAllQueues(t *testing.T) {
 	a, b, c := target{address: "a"}, target{address: "b"}, target{address: "c"}

@@ -167,10 +167,8 @@ func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
 		it.queue = queueOfKey(it.key, it.queueCount)
 	default:
 		// Runs of messages go to one queue, because a frame with few batches is cheaper.
-		it.queue = (uint32(p.instance) + p.turn.Add(1)/fullFrame) % it.queueCount
-		if route.MayFavour {
-			it.queue = p.broker.view.Load().favouredQueue(it.queue, route.QueueShards, p.broker.nowMs())
-		}
+		run := uint32(p.instance) + p.turn.Add(1)/fullFrame
+		it.queue = p.broker.view.Load().keylessQueue(run, route, p.broker.nowMs())
 	}
 	return route.QueueShards[it.queue], nil
 }

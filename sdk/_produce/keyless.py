@@ -20,7 +20,9 @@ class KeylessQueues:
 
     def choose(self, topic: str, shards: Sequence[int]) -> int:
         """Return the queue for a message. `shards` has the shard of each queue."""
-        if topic not in self._chosen:
+        avoided = self._routes.avoided
+        # A shard that has lost its leader may let no further frame leave, so the choice would never move on.
+        if topic not in self._chosen or (avoided and shards[self._chosen[topic] % len(shards)] in avoided):
             if topic not in self.turns:
                 self._forget_deleted()
                 self.turns[topic] = secrets.randbelow(len(shards))

@@ -19,7 +19,7 @@ from tallymq._transport.routing.tables import Leaderless, LeaderTable, TopicTabl
 from tallymq._transport.watch import RouteWatch
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError, Unavailable, refusal_error
 from tallymq.proto import messaging_pb2
-from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES, favoured_queue
+from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES, favoured_queue, queue_with_leader
 from tallymq.proto.refusals import Error
 
 PAUSE_S_MIN = 0.05
@@ -64,6 +64,8 @@ class Routes:
 
         self._path = Path(seeds, forwarding)
         self._leaders = LeaderTable()
+        self.avoided = self._leaders.avoided
+        """The shards that new messages without a key avoid."""
         self._topics = TopicTable()
         self.clock = BrokerClock()
         self.watch = RouteWatch(channels, self._pushed, self.refresh_soon)
@@ -180,9 +182,9 @@ class Routes:
 
     def favoured_queue(self, topic: str, queue: int, shards: Sequence[int]) -> int:
         """Return the queue to use in place of this one, for messages without a key."""
-        if self.is_forwarding or len(self.addresses) <= FAVOUR_ABOVE_NODES or topic not in self._topics.may_favour:
-            return queue
-        return favoured_queue(queue, shards, self.leaders.get, self.clock.deadline_ms(0))
+        if not self.is_forwarding and len(self.addresses) > FAVOUR_ABOVE_NODES and topic in self._topics.may_favour:
+            queue = favoured_queue(queue, shards, self.leaders.get, self.clock.deadline_ms(0))
+        return queue_with_leader(queue, shards, self.avoided) if self.avoided else queue
 
     def forget_topic(self, topic: str) -> None:
         """Drop a stale route. It is fetched again on next use."""

@@ -15,6 +15,7 @@ from tallymq._base.records import message_id, queue_of_key
 from tallymq._produce.sequences import Shuffle
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import messaging_pb2 as pb
+from tallymq.proto.favoured_queues import queue_with_leader
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import fingerprint, queue_of_request
 from tallymq.types import Receipt
@@ -54,8 +55,11 @@ class Publisher:
         self._queue_count = len(shards)
         if self._request_id:
             self._queue = queue_of_request(self.topic, key, self._request_id, shards, found.first_queue_count)
+        elif key:
+            self._queue = queue_of_key(key, len(shards))
         else:
-            self._queue = queue_of_key(key, len(shards)) if key else self._instance % len(shards)
+            leaderless = {each.shard for each in reply.shards if not each.leader}
+            self._queue = queue_with_leader(self._instance % len(shards), shards, leaderless)
         return True
 
     async def publish(self, call: Call) -> Receipt:

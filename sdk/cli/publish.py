@@ -29,11 +29,14 @@ LINES_COLUMNS = (
 
 
 def publish_one(run: Run, publisher: Publisher, body: bytes, *, is_routed: bool) -> Receipt:
-    """Store one message. Unless it `is_routed` by a key or a request id, the broker chooses its queue."""
+    """Store one message. Unless it `is_routed` by a key or a request id, it may take any queue that has a leader."""
     publisher.batch.append(record := publisher.record(body))
     _check_size(record.ByteSize())
     if is_routed:
         _choose_queue(run, publisher)
+    else:
+        # If the topic is not found, the broker chooses the queue or says what is wrong.
+        run.reader.choose_queue(publisher)
     return run.writer.publish(publisher)
 
 

@@ -16,6 +16,12 @@ from tests.support.cli.answers import IDENTITY, STORED, route
 from tests.support.cli.outcome import Tallymq
 
 
+@pytest.fixture
+def server(server: Canned) -> Canned:
+    server.will("Route", messaging.RouteReply())
+    return server
+
+
 def sent(server: Canned) -> messaging.Record:
     batch = server.asked["Publish"][-1].batches[0]
     assert list(batch.header.record_lengths) == [record.ByteSize() for record in batch.records.records]
@@ -46,6 +52,14 @@ def test_publish_with_a_key_chooses_the_queue_of_the_key(tallymq: Tallymq, serve
     header = server.asked["Publish"][0].batches[0].header
     assert (header.queue_count, header.queue) == (8, xxhash.xxh64_intdigest("李雷".encode()) % 8)
     assert sent(server).key == "李雷".encode()
+
+
+def test_publish_without_a_key_chooses_a_queue_with_a_leader(tallymq: Tallymq, server: Canned) -> None:
+    topic = {"topic": "transfers", "queue_shards": [1] * 99 + [2]}
+    server.will("Route", messaging.RouteReply(topics=[topic], shards=[{"shard": 1}, {"shard": 2, "leader": "node-1"}]))
+    server.will("Publish", STORED)
+    assert tallymq("message", "publish", "transfers", "hello").code == 0
+    assert server.asked["Publish"][0].batches[0].header.queue == 99
 
 
 def test_publish_chooses_again_where_the_queue_count_changed(tallymq: Tallymq, server: Canned) -> None:

@@ -31,6 +31,8 @@ class LeaderTable:
     def __init__(self) -> None:
         self.addresses: dict[int, str] = {}
         self.leaderless: dict[int, Leaderless] = {}
+        self.avoided: Final[set[int]] = set()
+        """The shards that had no working leader at the latest news, even if `addresses` still has the former one."""
         self._epoch = 0
         self._terms: dict[int, int] = {}
 
@@ -38,10 +40,12 @@ class LeaderTable:
         """Record that the node at this address leads the shard."""
         self.addresses[shard] = address
         self.leaderless.pop(shard, None)
+        self.avoided.discard(shard)
 
     def set_leaderless(self, shard: int, asks: int) -> None:
         """Record that the shard has no leader, as `asks` further route replies have confirmed."""
         self.addresses.pop(shard, None)
+        self.avoided.add(shard)
         now = asyncio.get_running_loop().time()
         period = self.leaderless.get(shard)
         if period is None or now - period.confirmed_time > LEADERLESS_GAP_S_MAX:
@@ -52,6 +56,7 @@ class LeaderTable:
 
     def forget_node(self, address: str) -> None:
         """Make the shards that this node leads unknown."""
+        self.avoided.update(shard for shard, leader in self.addresses.items() if leader == address)
         self.addresses = {shard: leader for shard, leader in self.addresses.items() if leader != address}
 
     def switch(self, forwarder: str) -> None:
@@ -72,7 +77,9 @@ class LeaderTable:
             is_led = shard.shard in self.addresses
             if not address and not is_led:
                 self.set_leaderless(shard.shard, asks)
-            elif address and (shard.term >= known_term or not is_led):
+            elif not address:
+                self.avoided.add(shard.shard)
+            elif shard.term >= known_term or not is_led:
                 self.set_leader(shard.shard, address)
                 self._terms[shard.shard] = max(known_term, shard.term)
 

@@ -295,7 +295,8 @@ class Frames:
         elif not may_retry:
             led = [queue for queue in free if self._cluster.shards[queue_shards[queue]].is_leader]
             if not led:
-                raise self._cluster.not_leader(self._cluster.shards[queue_shards[0]])
+                shards = [self._cluster.shards[number] for number in queue_shards]
+                raise self._cluster.not_leader(next((each for each in shards if each.leader), shards[0]))
             free = led
         if not free:
             raise Refused(
