@@ -148,6 +148,7 @@ MESSAGING = (
     Row("Messaging.Route", ()),
     Row("Messaging.WatchRoutes", ()),
     Row("Messaging.Route", topic("describe"), lambda n: {"topics": [n.topic]}),
+    Row("Broker.GetLayout", topic("describe"), lambda n: {"topic": n.topic}),
     Row("Broker.Send", topic("publish"), messages),
     Row(
         "Broker.Cancel",
