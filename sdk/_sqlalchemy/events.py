@@ -24,6 +24,7 @@ from tallymq._db.guard.intercept import Stop
 from tallymq._db.guard.savepoints import Savepoints
 from tallymq._db.guard.statements import Checked
 from tallymq._db.guard.undone import early_end, has_undone
+from tallymq._sqlalchemy.connection_events import listen_on
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 
@@ -106,15 +107,15 @@ def on_rollback_of_open_savepoint(connection: Connection, action: Callable[[], N
 
     stop = follow(Savepoints(waiting.__len__, withdraw), connection, may_end=True)
     for end in ("commit", "rollback"):
-        event.listen(connection, end, lambda _connection: stop(), once=True)
+        listen_on(connection, end, lambda _connection: stop())
 
 
 def after_rollback(connection: Connection, action: Callable[[Connection], None]) -> None:
     """Call `action` if the connection's open transaction is rolled back. What `action` runs is rolled back too."""
     if _AFTER_ROLLBACK not in vars(connection):
         vars(connection)[_AFTER_ROLLBACK] = []
-        event.listen(connection, "commit", lambda ending: vars(ending)[_AFTER_ROLLBACK].clear())
-        event.listen(connection, "rollback", _roll_back_early)
+        listen_on(connection, "commit", lambda ending: vars(ending)[_AFTER_ROLLBACK].clear())
+        listen_on(connection, "rollback", _roll_back_early)
     vars(connection)[_AFTER_ROLLBACK].append(action)
 
 
@@ -151,9 +152,9 @@ def listen(connection: Connection) -> None:
     if connection not in _followed:
         _followed[connection] = []
         note_errors_of(connection)
-        event.listen(connection, "before_cursor_execute", _check, retval=True)
-        event.listen(connection, "after_cursor_execute", _executed)
-        event.listen(connection, "commit", _before_commit)
+        listen_on(connection, "before_cursor_execute", _check, retval=True)
+        listen_on(connection, "after_cursor_execute", _executed)
+        listen_on(connection, "commit", _before_commit)
 
 
 def _parts(connection: Connection, statement: object) -> list[Part]:
@@ -234,7 +235,7 @@ def _note_undone(connection: Connection, error: BaseException, statement: object
     if is_of_commit and not errors.is_ambiguous(known_dialect(connection.dialect.name), error):
         _refused.add(transaction)
     if connection.dialect.name == "postgresql" and transaction in _marked:
-        event.listen(connection, "commit", _require_alive)
+        listen_on(connection, "commit", _require_alive)
     if connection.dialect.name not in _UNDOING:
         return
     driver: Any = connection.connection
@@ -279,7 +280,7 @@ def note_last_check(connection: Connection) -> None:
 
 def note_changes(connection: Connection) -> None:
     """Start tracking whether the connection's transactions change data."""
-    event.listen(connection, "after_cursor_execute", _note_change)
+    listen_on(connection, "after_cursor_execute", _note_change)
 
 
 def _note_change(

@@ -10,10 +10,11 @@ import re
 import weakref
 from contextlib import closing
 
-from sqlalchemy import event
 from sqlalchemy.engine import Connection
 from sqlalchemy.engine.default import DefaultExecutionContext
 from sqlalchemy.engine.interfaces import DBAPICursor
+
+from tallymq._sqlalchemy.connection_events import listen_on
 
 log = logging.getLogger("tallymq")
 
@@ -48,8 +49,8 @@ class Writes:
         self._is_executing = False
         self._stream: weakref.ref[DBAPICursor] | None = None
         self.is_async = connection.dialect.is_async
-        event.listen(connection, "before_cursor_execute", self._before_statement, named=True)
-        event.listen(connection, "after_cursor_execute", self._after_statement, named=True)
+        listen_on(connection, "before_cursor_execute", self._before_statement)
+        listen_on(connection, "after_cursor_execute", self._after_statement)
 
     @property
     def are_known(self) -> bool:
@@ -65,11 +66,19 @@ class Writes:
         """Return False only if the database confirms that the transaction has only read."""
         return self.are_known or not self._at_start or self._ask() != self._at_start
 
-    def _before_statement(self, statement: str, **_others: object) -> None:
+    def _before_statement(self, _connection: Connection, _cursor: object, statement: str, *_others: object) -> None:
         self._is_reported = self.are_known or (self._query == _MYSQL and bool(_ROW_LOCK.search(statement)))
         self._is_executing = True
 
-    def _after_statement(self, cursor: DBAPICursor, context: DefaultExecutionContext | None, **_others: object) -> None:
+    def _after_statement(
+        self,
+        _connection: Connection,
+        cursor: DBAPICursor,
+        _statement: str,
+        _parameters: object,
+        context: DefaultExecutionContext | None,
+        _many: bool,
+    ) -> None:
         self._is_executing = False
         is_unbuffered = any(each.__name__ in _UNBUFFERED for each in cursor.__class__.__mro__)
         self._stream = weakref.ref(cursor) if is_unbuffered else None

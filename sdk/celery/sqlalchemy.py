@@ -39,6 +39,7 @@ from tallymq._base.records import outgoing
 from tallymq._db.adapter import adapter_of
 from tallymq._db.guard import Policy, guard_of
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session, async_sessionmaker
+from tallymq._sqlalchemy.connection_events import listen_on
 from tallymq._sqlalchemy.dropped import is_reported_elsewhere
 from tallymq._sqlalchemy.events import listen, release_quietly
 from tallymq._sqlalchemy.writes import Writes
@@ -100,7 +101,15 @@ class _Transaction:
         """Ask the databases, as far as a blocking call can."""
         return any(self.has_returning if each.is_async else each.exist() for each in self.writes)
 
-    def note_statement(self, statement: str, context: Any, **_others: object) -> None:  # noqa: ANN401 - SQLAlchemy's
+    def note_statement(
+        self,
+        _connection: Connection,
+        _cursor: object,
+        statement: str,
+        _parameters: object,
+        context: Any,  # noqa: ANN401 - SQLAlchemy's
+        _many: bool,
+    ) -> None:
         """Note a statement, which may bypass the session. Those of listeners before a reload are part of the reload."""
         self.has_queried |= not self.is_reloading
         self.has_returning |= "RETURNING " in statement.upper()
@@ -352,13 +361,13 @@ class Sessions:
         if transaction is not None and not transaction.needs_commit:
             transaction.has_queried |= not transaction.is_reloading
             # First, so that a statement that bypasses the session does not count as written before the task.
-            event.listen(
+            listen_on(
                 connection, "before_cursor_execute", functools.partial(self._before_statement, transaction.session)
             )
             # Now, because the task may join during that event, when no listener can be added.
             listen(connection)
             transaction.writes.append(Writes(connection))
-            event.listen(connection, "before_cursor_execute", transaction.note_statement, named=True)
+            listen_on(connection, "before_cursor_execute", transaction.note_statement)
 
     def _before_statement(self, session: weakref.ref[Session], *_event: object) -> None:
         if (alive := session()) is not None:
