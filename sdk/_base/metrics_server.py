@@ -65,11 +65,13 @@ class MetricsServer:
         try:
             with contextlib.suppress(OSError, EOFError, asyncio.LimitOverrunError):
                 async with asyncio.timeout(REQUEST_S if self._connections <= CONNECTIONS_MAX else 0):
-                    status, body = self._reply(await reader.readuntil(b"\r\n\r\n"))
+                    request = await reader.readuntil(b"\r\n\r\n")
+                    is_head = request.startswith(b"HEAD ")
+                    status, body = self._reply(b"GET" + request.removeprefix(b"HEAD") if is_head else request)
                     head = (
                         f"Content-Type: text/plain; version=0.0.4\r\nContent-Length: {len(body)}\r\nConnection: close"
                     )
-                    writer.write(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{body}".encode())
+                    writer.write(f"HTTP/1.1 {status}\r\n{head}\r\n\r\n{'' if is_head else body}".encode())
         finally:
             self._connections -= 1
             writer.close()

@@ -3,6 +3,7 @@
 import asyncio
 import http.client
 import os
+import socket
 import sqlite3
 import subprocess
 import sys
@@ -13,6 +14,7 @@ import pytest
 
 from tallymq import AsyncTally, Health, Step, Tally
 from tallymq._consume.handlers import ABANDONED_THREADS_MAX
+from tallymq._runtime.health import health_server
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.waiting import DEADLINE_S, until, wait_for
@@ -111,6 +113,18 @@ async def test_a_client_whose_worker_was_cancelled_is_not_live(memory_broker):
         await until(lambda: not tally.health().is_live)
         assert tally.health().problems == ("The consumer of jobs, group g, has lost a worker.",)
     assert tally.health() == CLOSED
+
+
+async def test_a_probe_may_use_head():
+    listener = socket.create_server(("127.0.0.1", 0))
+    async with await health_server(lambda: NOT_STARTED).start(listener):
+        for page, status in ((b"/health", b"200"), (b"/ready", b"503")):
+            reader, writer = await asyncio.open_connection(*listener.getsockname())
+            with closing(writer):
+                writer.write(b"HEAD %b HTTP/1.1\r\n\r\n" % page)
+                reply = await reader.read()
+            assert reply.split()[1] == status
+            assert reply.endswith(b"\r\n\r\n")
 
 
 def get(port, page):
