@@ -23,7 +23,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.health import CLOSED, NOT_STARTED
-from tallymq._runtime.immediate import warn_in_transaction
+from tallymq._runtime.immediate import CANCELS, PUBLISHES, warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import Savepoint, UnitOfWork
@@ -168,7 +168,7 @@ class AsyncTally(Registry):
                 value to encode as JSON.
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
-            immediate: Says that a message from inside a block or a handler's transaction is meant to go out at once,
+            immediate: Says that a message from inside a database transaction is meant to go out at once,
                 even if the transaction rolls back. Without this flag, each such call site logs a warning once. Not with
                 `db`.
             timeout_s: Overrides the client's timeout.
@@ -188,11 +188,13 @@ class AsyncTally(Registry):
         if (sent := self._queue_or_encode(session, topic, body, request_id, timeout_s, options)) is None:
             return Done()
         if not immediate:
-            warn_in_transaction(topic)
+            warn_in_transaction(PUBLISHES, topic)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
     async def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
         """Cancel a delayed message, so that it is never delivered.
+
+        A rollback does not undo this, so a call inside a database transaction logs a warning, once for each call site.
 
         Args:
             message_id: The id from its receipt, its half message or `admin.list_delayed_messages()`.
@@ -210,6 +212,7 @@ class AsyncTally(Registry):
             reminder = await tally.publish("reminders", "Pay the invoice", delay=timedelta(days=30))
             await tally.cancel(reminder.id)
         """
+        warn_in_transaction(CANCELS)
         return await self.admin.cancel_message(message_id, timeout_s=timeout_s)
 
     async def prepare(

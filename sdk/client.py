@@ -20,7 +20,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
-from tallymq._runtime.immediate import warn_in_transaction
+from tallymq._runtime.immediate import CANCELS, PUBLISHES, warn_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.sending import Savepoint, UnitOfWork
 from tallymq._runtime.signals import is_cancelled, on_sigterm
@@ -207,7 +207,7 @@ class Tally(Registry):
                 value to encode as JSON, such as a dict, a dataclass or a pydantic model.
             request_id: Stores the message once, however often it is published with this id within the topic's
                 deduplication window, also by other processes. At most 255 bytes, and not with `db`.
-            immediate: Says that a message from inside a block or a handler's transaction is meant to go out at once,
+            immediate: Says that a message from inside a database transaction is meant to go out at once,
                 even if the transaction rolls back. Without this flag, each such call site logs a warning once. Not with
                 `db`.
             timeout_s: Overrides the client's timeout.
@@ -230,11 +230,13 @@ class Tally(Registry):
         if (sent := self._queue_or_encode(session, topic, body, request_id, timeout_s, options)) is None:
             return None
         if not immediate:
-            warn_in_transaction(topic)
+            warn_in_transaction(PUBLISHES, topic)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
     def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
         """Cancel a delayed message, so that it is never delivered.
+
+        A rollback does not undo this, so a call inside a database transaction logs a warning, once for each call site.
 
         Args:
             message_id: The id from its receipt, its half message or `admin.list_delayed_messages()`.
@@ -252,6 +254,7 @@ class Tally(Registry):
             reminder = tally.publish("reminders", "Pay the invoice", delay=timedelta(days=30))
             tally.cancel(reminder.id)
         """
+        warn_in_transaction(CANCELS)
         return self.admin.cancel_message(message_id, timeout_s=timeout_s)
 
     def prepare(

@@ -271,6 +271,8 @@ class Decline(Reject):
 class RetryLater(Exception):
     """Raised by a handler to have the message delivered again after a delay.
 
+    It uses an attempt, so after the last one the message becomes a dead letter.
+
     Args:
         delay_s: The delay, in seconds or as a timedelta. The attribute `delay_s` is always in seconds.
         reason: Recorded with the attempt.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import sys
 import traceback
+from types import FrameType
 from typing import NamedTuple
 
 log = logging.getLogger("tallymq")
@@ -28,9 +29,9 @@ class CallSite(NamedTuple):
             log.log(level, text, *self, *arguments)
 
 
-def call_site() -> CallSite:
+def call_site(innermost: FrameType | None = None) -> CallSite:
     """Return the innermost caller outside of the client and the frameworks that call it."""
-    for frame, line in traceback.walk_stack(sys._getframe()):
+    for frame, line in traceback.walk_stack(innermost or sys._getframe()):
         site = CallSite(frame.f_code.co_filename, line)
         if str(frame.f_globals.get("__name__")).partition(".")[0] not in _LIBRARIES:
             break

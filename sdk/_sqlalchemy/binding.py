@@ -43,6 +43,7 @@ from tallymq._sqlalchemy.events import (
     was_refused,
 )
 from tallymq._sqlalchemy.scoped import PinningRegistry
+from tallymq._sqlalchemy.separate_work import bound_classes
 from tallymq.exceptions import ConfigurationError, SimulatedCrash
 from tallymq.types import DeliveryPath
 
@@ -149,6 +150,7 @@ class Binding:
         event.listen(self.session_class, "after_rollback", self._once(self._after_rollback))
         event.listen(self.session_class, "after_transaction_end", self._once(self._after_transaction_end))
         self._transactions.bindings.append(self)
+        bound_classes.add(self.session_class)
 
     def covers(self, session: object) -> bool:
         """Return whether a session is of the bound class."""

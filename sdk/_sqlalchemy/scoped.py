@@ -31,7 +31,7 @@ pinned_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 """The sessions that `remove()` cannot replace at present."""
 
 _NO_SCOPE = object()
-_USED_AT = "tallymq used in a handler"
+USED_AT = "tallymq used in a handler"
 """A key of session.info: the line at which a handler first used a session that is not its own."""
 _HAS_FAILED = "tallymq inner scope has failed"
 """A key of session.info: an exception has ended an inner scope, whose work is not rolled back yet."""
@@ -244,8 +244,8 @@ def _is_in_handler() -> bool:
 
 def _watched(session: Any) -> Any:
     """Return a session. If a handler uses it beside its own, have its commit log a warning."""
-    if _is_in_handler() and guard_of(session) is None and _USED_AT not in session.info:
-        session.info[_USED_AT] = call_site()
+    if _is_in_handler() and guard_of(session) is None and USED_AT not in session.info:
+        session.info[USED_AT] = call_site()
         event.listen(_blocking(session), "after_commit", _warn_of_commit)
     return session
 
@@ -253,4 +253,4 @@ def _watched(session: Any) -> Any:
 def _warn_of_commit(session: Session) -> None:
     is_joined = isinstance(session.bind, Connection) and session.bind.in_transaction()
     if _is_in_handler() and not is_joined and guard_of(session) is None:
-        session.info[_USED_AT].log_once(logging.WARNING, _SEPARATE)
+        session.info[USED_AT].log_once(logging.WARNING, _SEPARATE)
