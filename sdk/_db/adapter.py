@@ -160,7 +160,13 @@ def packages_of(value: object) -> set[str]:
 
 
 def unscoped(db: Any) -> Any:
-    """Return the current session of SQLAlchemy's scoped session. Return any other value unchanged."""
+    """Return what a scoped session or Werkzeug's `LocalProxy` stands for now. Return any other value unchanged.
+
+    All requests share such an object, so its identity says nothing about a transaction.
+    """
+    # Werkzeug documents this method, despite its name.
+    if hasattr(type(db), "_get_current_object"):
+        db = db._get_current_object()
     return db() if hasattr(db, "session_factory") and callable(db) else db
 
 

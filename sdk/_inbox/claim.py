@@ -16,7 +16,9 @@ from tallymq._db import errors
 from tallymq._db.adapter import Adapter, execute
 from tallymq._db.guard import Guard
 from tallymq._db.steps import Plain, Rows, Statement, insert_as_json, now_ms, replicate_reads, text
+from tallymq._db.tables import is_forbidden, is_missing_table
 from tallymq._db.visibility import Unreadable, may_have_rows
+from tallymq._inbox.own_database import OwnDatabase
 from tallymq.databases import schema
 
 log = logging.getLogger("tallymq")
@@ -54,8 +56,9 @@ class InboxClaim:
     same message after this claim was rolled back.
     """
 
-    def __init__(self, group: str) -> None:
+    def __init__(self, group: str, database: OwnDatabase | None = None) -> None:
         self._group = group
+        self._database = database
         self.time_ms = now_ms()
 
     def insert(self, dialect: str, named: Sequence[tuple[str, Stored]]) -> Generator[Statement, Rows, int]:
@@ -107,7 +110,7 @@ class InboxClaim:
                 yield from guard.settle()
                 if not guard.only_watches and adapter.is_intact(connection):
                     return
-            if is_lost or not (yield from execute(adapter, connection, self._is_held(adapter.dialect, name))):
+            if is_lost or not (yield from self._find(adapter, connection, name, guard)):
                 raise RolledBack("its transaction was rolled back, by a statement or with an error that it caught")
         except Exception as error:
             if errors.IN_FAILED_TRANSACTION in errors.codes(error):
@@ -115,6 +118,21 @@ class InboxClaim:
                     "its transaction can only roll back, after an error that the handler caught"
                 ) from error
             raise
+
+    def _find(self, adapter: Adapter, connection: object, name: str, guard: Guard | None) -> Flow[bool]:
+        """Return whether the transaction still has the row, even if the handler has selected another database."""
+        if adapter.dialect == "mysql" and self._database is not None and guard is not None:
+            # Looking first saves a round trip for the handlers that select none.
+            try:
+                if (yield from execute(adapter, connection, self.has_row(name))):
+                    return True
+            except Exception as error:
+                if not (is_missing_table(error) or is_forbidden(error)):
+                    raise
+            # A session's unwritten objects belong into the handler's database.
+            yield from guard.transaction.flush(is_last=True)
+            yield from self._database.select(adapter, connection)
+        return (yield from execute(adapter, connection, self._is_held(adapter.dialect, name)))
 
     def _is_held(self, dialect: str, name: str) -> Generator[Statement, Rows, bool]:
         if dialect == "postgresql":

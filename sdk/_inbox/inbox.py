@@ -19,7 +19,7 @@ from tallymq._base.backoff import backoff_s
 from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
-from tallymq._db.guard import Guard, Policy
+from tallymq._db.guard import Guard, Policy, Sight
 from tallymq._db.guard.undone import EndedOutOfSight, Undone, ended_out_of_sight, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
@@ -29,6 +29,7 @@ from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
+from tallymq._inbox.own_database import OwnDatabase
 from tallymq._inbox.sql import pruning
 from tallymq.exceptions import StaleAttempt, TallyError
 from tallymq.types import Message, Reject, Repeat, RetryLater
@@ -130,6 +131,7 @@ class Inbox:
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
         self._between_calls: Callable[[], None] = lambda: None
+        self._database = OwnDatabase()
         self._claim = InboxClaim(group)
         self._cause = Cause()
         self._progress: tuple[InboxClaim, int] | None = None
@@ -140,6 +142,10 @@ class Inbox:
         """The duplicate-key errors of the previous run for the current messages: see `Attempt.duplicates`."""
         self._may_have_committed = False
         """Whether the handler may really have committed in its last run: see `Guard.may_have_committed`."""
+        self._may_miss_commit = False
+        """Whether the guard of the last run cannot see every commit, such as one on the driver beneath an ORM."""
+        self._has_handler_failed = False
+        """Whether the handler of the current transaction has raised, and so may have left work running."""
         self._published: object = None
         """The result of `Sender.collect`. It is None until the handler of the current transaction has returned."""
         self._horizon = Horizon(group, topic)
@@ -186,12 +192,20 @@ class Inbox:
             check = self._check_pruning(adapter.dialect, messages, may_restart=may_restart)
             if (yield from execute(adapter, connection, check)):
                 return False
-            yield from self._apply(adapter, connection, messages, calls)
+            yield from self._database.learn(adapter, connection)
+            try:
+                yield from self._apply(adapter, connection, messages, calls)
+            except Exception:
+                # A rollback does not undo USE, and the connection may return to a pool.
+                with suppress(Exception):
+                    yield from self._database.select(adapter, connection)
+                raise
             return True
 
         self._progress = None
         self._duplicates = set()
         self._may_have_committed = False
+        self._may_miss_commit = False
         policy = self._policy_for(messages)
         try:
             if not (yield from self._in_transaction(partial(body, may_restart=True), policy)):
@@ -233,10 +247,14 @@ class Inbox:
         if isinstance(error, EndedOutOfSight) and len(messages) > 1:
             # Those whose inbox rows have committed count as done, and so get no dead letter.
             log.error(_SHARED_ENDED, self._group, len(messages), messages[0].id, error)
-        if (is_group or self._may_have_committed) and (yield from self._take_back_committed_claims(messages)):
+        may_have_committed = is_group or self._may_have_committed or self._may_miss_commit
+        if may_have_committed and (yield from self._take_back_committed_claims(messages)):
             if is_group:
                 raise EndedByHandler from error
             log.error(_FAILED_AFTER_COMMIT, self._group, messages[0].id, type(error).__name__)
+            if not self._may_have_committed and not isinstance(error, Reject):
+                # A retry would find the inbox row, and acknowledge the message.
+                raise Reject(str(ended_out_of_sight())) from error
         if isinstance(error, EndedOutOfSight):
             # Each retry would repeat whatever the handler has committed without its inbox row.
             raise Reject(str(error)) from error
@@ -271,6 +289,7 @@ class Inbox:
                 else:
                     yield from guard.finish()
         except Exception as error:
+            self._has_handler_failed = True
             guard.explain(error)
             if guard.has_ended_out_of_sight and not isinstance(error, Reject):
                 raise ended_out_of_sight() from error
@@ -279,6 +298,7 @@ class Inbox:
             raise
         finally:
             self._may_have_committed = guard.may_have_committed
+            self._may_miss_commit = guard.sight is Sight.MOST and len(messages) == 1
             guard.stop()
         if guard.has_ended_out_of_sight:
             raise ended_out_of_sight()
@@ -363,7 +383,7 @@ class Inbox:
     def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         """Insert the inbox rows and lock the keys. Return whether all are new. Raises SplitBatch, StaleAttempt."""
         named = rows_of(messages)
-        self._claim = InboxClaim(self._group)
+        self._claim = InboxClaim(self._group, self._database)
         claimed = yield from self._claim.insert(dialect, named)
         first = _all_new(messages, claimed - (len(named) - len(messages)))
         if first:
@@ -417,6 +437,7 @@ class Inbox:
         )
         self._kept = None
         self._published = None
+        self._has_handler_failed = False
         try:
             if policy is not None:
                 adapter.prepare(policy)
@@ -431,7 +452,9 @@ class Inbox:
                 else:
                     yield adapter.commit(connection)
         except BaseException as error:
-            self._explain(error, is_lost=(yield self._shielded(self._discard(adapter, connection))))
+            # Postponements and conflicts are routine, and must not cost a connection each.
+            retires = self._has_handler_failed and not (isinstance(error, RetryLater) or errors.is_conflict(error))
+            self._explain(error, is_lost=(yield self._shielded(self._discard(adapter, connection, retires=retires))))
             raise
         if self._source.pooled:
             yield self._shielded(self._give_back(adapter, connection))
@@ -439,7 +462,7 @@ class Inbox:
             self._kept = (adapter, connection)
         return done
 
-    def _discard(self, adapter: Adapter, connection: object) -> Flow[bool]:
+    def _discard(self, adapter: Adapter, connection: object, *, retires: bool) -> Flow[bool]:
         """Roll back after an error and give the connection up. Return whether it was broken."""
         try:
             yield adapter.rollback(connection)
@@ -448,6 +471,8 @@ class Inbox:
             return True
         finally:
             try:
+                if retires:
+                    self._source.retire(connection)
                 yield from self._give_back(adapter, connection)
             except Exception as error:  # noqa: BLE001 - the transaction's own error matters more
                 _log_not_closed(error)

@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeVar, Unpack, cast
 
 from django.conf import settings
 from django.core.signals import setting_changed
-from django.db import close_old_connections
+from django.db import close_old_connections, reset_queries
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.utils.module_loading import import_string
 
@@ -216,7 +216,7 @@ def consumer(
 
 
 def _with_fresh_connections(handler: AnyHandler, signature: Signature) -> AnyHandler:
-    """Close stale connections around a handler without an inbox, as Django does around a request."""
+    """Around a handler without an inbox, close stale connections and clear the query log, as for a request."""
     if is_async(handler) or signature.wants_database:
         return handler
 
@@ -226,6 +226,7 @@ def _with_fresh_connections(handler: AnyHandler, signature: Signature) -> AnyHan
         try:
             return handler(*arguments)
         finally:
+            reset_queries()
             close_old_connections()
 
     return cast("AnyHandler", handle)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from django.db import connections
+from django.db import connections, reset_queries
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
 
@@ -33,6 +33,7 @@ def _release_connections() -> None:
 
     The exception is a healthy connection with no pool and CONN_MAX_AGE = 0: reconnecting for each message is too slow.
     """
+    reset_queries()
     for connection in connections.all(initialized_only=True):
         settings = connection.settings_dict
         if connection.errors_occurred or settings["OPTIONS"].get("pool") or settings["CONN_MAX_AGE"] != 0:

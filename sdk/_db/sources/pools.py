@@ -61,6 +61,9 @@ def from_psycopg_pool(pool: Any) -> Source:
 
     is_async = inspect.iscoroutinefunction(pool.getconn)
     source = Source(pool.getconn, give_back_async if is_async else give_back, pooled=True)
+    if is_async:
+        # A blocking connection cannot be closed safely while another thread may be using it.
+        source.retire = lambda connection: connection.pgconn.finish()
     if hasattr(pool, "_connect"):
         source.unpooled = Source(connect_async if is_async else connect)
     return source
@@ -110,9 +113,14 @@ _MYSQL_TIMEOUTS = ("innodb_lock_wait_timeout", "lock_wait_timeout", "wait_timeou
 
 
 def from_aiomysql_pool(pool: Any) -> Source:
-    # Checks change autocommit and the session's timeouts, so restore them for the pool's next user. Closing the
-    # connection instead would not do: the pool wakes no waiter when a closed connection is returned.
+    # Checks change autocommit and the session's timeouts, so restore them for the pool's next user.
     lent: dict[Any, tuple[bool, tuple[int, ...]]] = {}
+
+    async def release(connection: Any) -> None:
+        await pool.release(connection)
+        if connection.closed and not pool.freesize:
+            # The pool wakes no waiter for the place of a closed connection. Without free ones, clear() does only that.
+            await pool.clear()
 
     async def open_own() -> Any:
         connection = await pool.acquire()
@@ -122,7 +130,7 @@ def from_aiomysql_pool(pool: Any) -> Source:
             lent[connection] = (connection.get_autocommit(), tuple(map(number, row)))
         except BaseException:
             connection.close()
-            pool.release(connection)
+            await release(connection)
             raise
         return connection
 
@@ -139,7 +147,7 @@ def from_aiomysql_pool(pool: Any) -> Source:
             connection.close()
             raise
         finally:
-            await pool.release(connection)
+            await release(connection)
 
     def connect() -> Any:
         import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
@@ -148,6 +156,7 @@ def from_aiomysql_pool(pool: Any) -> Source:
 
     source = Source(pool.acquire, give_back, pooled=True)
     source.open_own = open_own
+    source.retire = lambda connection: connection.close()
     if hasattr(pool, "_conn_kwargs"):
         source.unpooled = Source(connect)
     return source

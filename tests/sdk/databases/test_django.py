@@ -521,3 +521,41 @@ def test_an_interrupted_block_leaves_nothing_open(django_bank: DjangoBank, is_pl
         django_bank.place.advance(60)
         assert 100 * len(django_bank.bodies()) == 1_000 - django_bank.balance()
         assert django_bank.place.in_doubt() == []
+
+
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+@pytest.mark.parametrize("has_inbox", [True, False])
+def test_a_worker_keeps_no_queries_of_earlier_messages(django_bank: DjangoBank, has_inbox: bool) -> None:
+    from tallymq.django import consumer
+
+    counts = []
+
+    def count(_message: Message) -> None:
+        django_bank.ask("SELECT 'logged'")
+        counts.append(sum("logged" in each["sql"] for each in connections["default"].queries))
+
+    consumer("transfers", group="g", concurrency=1)((lambda message, db: count(message)) if has_inbox else count)
+    with override_settings(DEBUG=True):
+        django_bank.tally.publish("transfers", 1)
+        django_bank.tally.publish("transfers", 2)
+        django_bank.tally.start()
+        django_bank.settled()
+    assert counts == [1, 1]
+
+
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_a_failure_after_an_unseen_commit_on_the_driver_makes_a_dead_letter(django_bank: DjangoBank) -> None:
+    from tallymq.django import consumer
+
+    with override_settings(TALLYMQ={"URL": django_bank.place.url, "GUARD": "connection"}):
+
+        @consumer("transfers", group="g")
+        def load(_message: Message, db: Any) -> None:
+            db.connection.commit()
+            raise TimeoutError
+
+        django_bank.tally.publish("transfers", 1)
+        django_bank.tally.start()
+        django_bank.settled()
+    (letter,) = django_bank.place.dead_letters("transfers", "g")
+    assert "may have committed" in letter.reason

@@ -1,0 +1,104 @@
+"""Proxies and pools hand one object to many transactions. No transaction affects another through it."""
+
+import asyncio
+import contextlib
+import contextvars
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import aiomysql
+import pytest
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column, scoped_session
+
+from tallymq._db.sources import source_of
+from tallymq._inbox.inbox import ConnectionLost, Inbox
+from tests.support.sdk.adapter_clients import Running, books, client, consume, end, only
+from tests.support.sdk.adapters import ADD, delivered, done, raise_if
+from tests.support.waiting import DEADLINE_S
+
+
+@pytest.mark.long
+@only("sqlalchemy-session-psycopg")
+@pytest.mark.parametrize("kind", ["local connection", "local session", "scoped session"])
+async def test_concurrent_blocks_behind_one_proxy_keep_their_own_messages(kit, memory_broker, kind):
+    from werkzeug.local import LocalProxy
+
+    current = contextvars.ContextVar("db")
+    proxy = scoped_session(kit.sessions) if kind == "scoped session" else LocalProxy(current)
+    connect = {"local connection": kit.bank.connect, "local session": kit.sessions, "scoped session": proxy}[kind]
+    both_open = threading.Barrier(2, timeout=DEADLINE_S)
+
+    def request(amount, error):
+        current.set(connect())
+        with contextlib.closing(current.get()), contextlib.suppress(KeyError), tally.transaction(proxy):
+            both_open.wait()
+            tally.publish(proxy, "out", amount)
+            both_open.wait()
+            raise_if(error)
+
+    async with Running(client(kit, memory_broker), kit) as tally:
+        with ThreadPoolExecutor(2) as threads:
+            list(threads.map(request, [1, 10], [None, KeyError()]))
+        assert await books(kit, memory_broker) == (0, 1)
+
+
+@only("psycopg-async-pool", "asyncpg-pool", "aiomysql-pool", "aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
+async def test_a_write_after_its_attempt_has_failed_cannot_commit(kit, memory_broker):
+    kept = []
+
+    async def fail(db, _credit):
+        kept.append(db)
+        raise TimeoutError
+
+    async def write_late(db):
+        await kit.run(db, ADD + "100")
+        await end(db, "commit")
+
+    await consume(kit, memory_broker, fail)
+    (error,) = await asyncio.gather(write_late(kept[0]), return_exceptions=True)
+    if kit.sessions:
+        await kept[0].close()
+    assert error is not None
+    assert kit.bank.balance() == 1_000
+
+
+@only("aiomysql-pool")
+async def test_a_connection_whose_begin_fails_leaves_its_place_to_a_waiter(kit):
+    async with aiomysql.create_pool(host="127.0.0.1", port=kit.bank.port, user="root", db="bank", maxsize=1) as pool:
+        async with pool.acquire() as connection:
+            number = connection.thread_id()
+        first, second = (Inbox(source_of(pool), "g", "t", is_async=True) for _ in range(2))
+        waiter = asyncio.create_task(second.handle([delivered(2, token=0)], repr))
+        # This blocks the loop, so the pool does not notice the loss before it hands the connection out.
+        kit.bank.ask(f"KILL {number}")
+        with pytest.raises(ConnectionLost):
+            await first.handle([delivered(1, token=0)], repr)
+        assert await asyncio.wait_for(waiter, DEADLINE_S)
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+@only("pymysql", "aiomysql-pool", "sqlalchemy-session-pymysql")
+async def test_a_handler_may_select_another_database(kit, memory_broker):
+    for sql in ("DROP DATABASE IF EXISTS tenant", "CREATE DATABASE tenant", "CREATE TABLE tenant.orders (id int)"):
+        kit.bank.ask(sql)
+    errors = [None, KeyError(), None]
+
+    async def handle(db, credit):
+        await credit(1)
+        await done(kit.run(db, "USE tenant"))
+        if kit.sessions:
+            db.add(Order(id=1))
+        else:
+            await done(kit.run(db, "INSERT INTO orders VALUES (1)"))
+        raise_if(errors.pop())
+
+    assert await consume(kit, memory_broker, handle, 3) == (2, 2)
+    assert len(kit.bank.ask("SELECT * FROM tenant.orders")) == 2
