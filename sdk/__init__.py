@@ -66,6 +66,7 @@ if TYPE_CHECKING:
         Reject,
         Retry,
         RetryLater,
+        RunningHandler,
         Tls,
         Way,
     )
@@ -112,6 +113,7 @@ _HOMES = {
         "Reject",
         "Retry",
         "RetryLater",
+        "RunningHandler",
         "Tls",
         "Way",
     ),
@@ -150,6 +152,7 @@ __all__ = [
     "Reject",
     "Retry",
     "RetryLater",
+    "RunningHandler",
     "Saga",
     "SagaExists",
     "SagaResult",

@@ -84,6 +84,8 @@ class AsyncTally(Registry):
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
         listener_rule: ListenerRule | None = None,
+        circuit_breaker: bool = False,
+        fail_fast: bool = True,
     ) -> None:
         settings = settings_of(
             url,
@@ -107,6 +109,8 @@ class AsyncTally(Registry):
             inbox_keep=inbox_keep,
             guard=guard,
             listener_rule=listener_rule,
+            circuit_breaker=circuit_breaker,
+            fail_fast=fail_fast,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._pid = os.getpid()
@@ -379,7 +383,7 @@ class AsyncTally(Registry):
 
         Raises:
             ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
-            TallyError: The broker was unavailable or rejected a consumer.
+            TallyError: The broker rejected a consumer or, unless the client has `fail_fast=False`, was unavailable.
 
         Example:
             await tally.start()

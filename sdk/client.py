@@ -89,6 +89,10 @@ class Tally(Registry):
         listener_rule: Whether SQLAlchemy's `before_commit` listeners run again at the end of a block or a handler that
             has committed all its work by itself: "0.4" skips that run, and "0.5" makes it. By default it is made, but
             repeats no message, and warns if it writes. See docs/guides/sqlalchemy.md.
+        circuit_breaker: While the broker is known to be down, let only one publish at a time wait for it, and fail the
+            others at once. An outage then cannot fill the connection pool with waiting transactions.
+        fail_fast: If False, start() returns after 2 s at most although the broker is down, and the client finishes
+            starting in the background. It logs any later error and keeps trying; until then `health()` is not ready.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -126,6 +130,8 @@ class Tally(Registry):
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
         listener_rule: ListenerRule | None = None,
+        circuit_breaker: bool = False,
+        fail_fast: bool = True,
     ) -> None:
         settings = settings_of(
             url,
@@ -149,6 +155,8 @@ class Tally(Registry):
             inbox_keep=inbox_keep,
             guard=guard,
             listener_rule=listener_rule,
+            circuit_breaker=circuit_breaker,
+            fail_fast=fail_fast,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._host = Host(self)
@@ -433,7 +441,7 @@ class Tally(Registry):
 
         Raises:
             ConfigurationError: The client has a `group` but neither `checker` nor an `@check`, or a table is missing.
-            TallyError: The broker was unavailable or rejected a consumer.
+            TallyError: The broker rejected a consumer or, unless the client has `fail_fast=False`, was unavailable.
 
         Example:
             tally.start()

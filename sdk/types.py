@@ -91,13 +91,33 @@ Way = DeliveryPath
 
 
 @dataclass(frozen=True, slots=True)
+class RunningHandler:
+    """A call of a handler that has not ended.
+
+    Attributes:
+        topic: The topic of its consumer.
+        group: The consumer group; empty for a broadcast consumer.
+        running_s: For how long it has been running.
+
+    Example:
+        if oldest := tally.health().oldest_handler:
+            print(oldest.topic, oldest.running_s)
+    """
+
+    topic: str
+    group: str
+    running_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class Health:
-    """The state of a client that consumes, from `Tally.health`.
+    """The state of a client, from `Tally.health`.
 
     Attributes:
         is_live: False if only a restart helps: the client is closed, or a consumer has lost a worker. An outage of the
             broker or the database leaves it True.
         problems: What keeps the client from working now. The texts quote no error and no message.
+        oldest_handler: The call that has been running longest, or None. It affects neither probe, nor `==`.
 
     Example:
         status = 200 if tally.health().is_live else 503
@@ -105,6 +125,7 @@ class Health:
 
     is_live: bool
     problems: tuple[str, ...] = ()
+    oldest_handler: RunningHandler | None = field(default=None, compare=False)
 
     @property
     def is_ready(self) -> bool:

@@ -69,6 +69,8 @@ class Settings:
     """Whether a commit inside a block or a handler is postponed until its end, and what may be changed to do so."""
     listener_rule: ListenerRule | None = None
     """The release whose rule decides whether `before_commit` listeners run again for the client's commit."""
+    circuit_breaker: bool = False
+    fail_fast: bool = True
 
     @property
     def has_shipper(self) -> bool:
@@ -115,6 +117,12 @@ def _check_guard(guard: object, listener_rule: object) -> None:
         raise ConfigurationError(f'guard is True or False, or "connection", not {guard!r}.')
     if listener_rule not in (None, *get_args(ListenerRule)):
         raise ConfigurationError(f'listener_rule is the string "0.4" or "0.5", not {listener_rule!r}.')
+
+
+def _flag(name: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise ConfigurationError(f"{name} is True or False, not {value!r}.")
+    return value
 
 
 def check_seconds(name: str, value: object) -> None:
@@ -171,6 +179,7 @@ def check_given_name(name: object, what: str) -> None:
 
 
 def _check_outbox(mode: object, fallback: object, fallback_after_s: float, on_rejected: object) -> None:
+    check_seconds("fallback_after_s", fallback_after_s)
     if on_rejected not in get_args(OnRejected):
         raise ConfigurationError(f'on_rejected is "wait" or "skip", not {on_rejected!r}.')
     if mode not in get_args(Mode):
@@ -182,6 +191,8 @@ def _check_outbox(mode: object, fallback: object, fallback_after_s: float, on_re
 
 
 def _check_timeouts(timeout_s: float, shutdown_timeout_s: float) -> None:
+    check_seconds("timeout_s", timeout_s)
+    check_seconds("shutdown_timeout_s", shutdown_timeout_s)
     if not 0 < timeout_s <= TIMEOUT_S_MAX:
         raise ConfigurationError(f"timeout_s is above 0 and at most {TIMEOUT_S_MAX:g}, not {timeout_s}.")
     if shutdown_timeout_s < 0:
@@ -211,12 +222,11 @@ def settings_of(
     service: str = "",
     guard: GuardMode = True,
     listener_rule: ListenerRule | None = None,
+    circuit_breaker: bool = False,
+    fail_fast: bool = True,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
-    check_seconds("timeout_s", timeout_s)
-    check_seconds("shutdown_timeout_s", shutdown_timeout_s)
     check_seconds("check_after_s", check_after_s)
-    check_seconds("fallback_after_s", fallback_after_s)
     if not isinstance(url, str):
         raise ConfigurationError(f"A TallyMQ address is a string, not {url!r}.", hint=ADDRESS_HINT)
     if service:
@@ -256,4 +266,6 @@ def settings_of(
         service,
         guard,
         listener_rule,
+        _flag("circuit_breaker", circuit_breaker),
+        _flag("fail_fast", fail_fast),
     )

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import islice
-from typing import Any, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol
 
 from opentelemetry import context, propagate, trace
 from opentelemetry.context import Context
@@ -29,8 +30,6 @@ LINKS_MAX = 128
 SPARE_HEADERS, SPARE_BYTES = 2, 256
 """Space left for the client's own headers, which are added later."""
 
-Rest = ParamSpec("Rest")
-Result = TypeVar("Result")
 Attributes = dict[str, Any]
 
 
@@ -130,15 +129,9 @@ class Spans:
         with _ending(span, (RetryLater, *not_errors)), _attached(trace.set_span_in_context(span, parent)):
             yield span
 
-    def carried(self, function: Callable[Rest, Result]) -> Callable[Rest, Result]:
-        """Bind a function to the current trace context. Other context variables, such as Django's, stay behind."""
-        current = context.get_current()
-
-        def run(*arguments: Rest.args, **named: Rest.kwargs) -> Result:
-            with _attached(current):
-                return function(*arguments, **named)
-
-        return run
+    def captured(self) -> Callable[[], AbstractContextManager[None]]:
+        """See `tracing.captured`. Other context variables, such as Django's, stay behind."""
+        return partial(_attached, context.get_current())
 
     def _start(
         self,

@@ -10,7 +10,7 @@ import logging
 import os
 import sys
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar
 
 from tallymq._base.records import Outgoing
@@ -26,6 +26,7 @@ _HAS_PROVIDER_VARIABLE = "OTEL_PYTHON_TRACER_PROVIDER" in os.environ
 First = TypeVar("First")
 Rest = ParamSpec("Rest")
 Result = TypeVar("Result")
+Captured = Callable[[], AbstractContextManager[None]]
 FlowFunction = Callable[Concatenate[First, Rest], Generator[Any, Any, Result]]
 
 
@@ -85,7 +86,18 @@ def suppressed() -> Iterator[None]:
         yield
 
 
+def captured() -> Captured:
+    """Return a function whose block runs in the present trace context, also later or in another thread or task."""
+    spans = active()
+    return nullcontext if spans is None else spans.captured()
+
+
 def carried(function: Callable[Rest, Result]) -> Callable[Rest, Result]:
     """Return a function that runs in the current trace context, also in another thread."""
-    spans = active()
-    return function if spans is None else spans.carried(function)
+    in_trace = captured()
+
+    def run(*arguments: Rest.args, **named: Rest.kwargs) -> Result:
+        with in_trace():
+            return function(*arguments, **named)
+
+    return function if in_trace is nullcontext else run

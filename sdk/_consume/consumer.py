@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Iterable, Sequence
 from contextlib import closing
 from functools import partial
@@ -25,7 +26,7 @@ from tallymq._consume.received import Work
 from tallymq._db.tables import probe
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import StaleAttempt
-from tallymq.types import Health, Message, Reject, RetryLater
+from tallymq.types import Health, Message, Reject, RetryLater, RunningHandler
 
 log = logging.getLogger("tallymq")
 
@@ -89,13 +90,15 @@ class Consumer:
         symptoms = {
             "has lost a worker": has_lost_worker,
             "cannot reach the broker": not (subscription.is_paused or subscription.reaches_leaders()),
-            "cannot commit its transactions": self._outage.is_ongoing,
+            f"cannot commit its transactions. It waits for the {self._outage.cause}": self._outage.is_ongoing,
             # A restart would free these threads, but an outage may be what they wait for. So the consumer stays live.
             "has all its workers stuck in timed-out calls": all(worker.is_stuck for worker in self._workers),
         }
         name = f"The consumer of {self._spec.topic}, group {self._spec.group or '(broadcast)'},"
         problems = tuple(f"{name} {symptom}." for symptom, applies in symptoms.items() if applies)
-        return Health(is_live=not has_lost_worker, problems=problems)
+        since = min(worker.running_since for worker in self._workers)
+        oldest = None if since == math.inf else RunningHandler(self._spec.topic, self._spec.group, monotonic() - since)
+        return Health(is_live=not has_lost_worker, problems=problems, oldest_handler=oldest)
 
     def is_busy(self) -> bool:
         """Return whether another message would have to wait."""
@@ -223,7 +226,8 @@ class Consumer:
             except RunAlone:
                 raise
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
-                self._buffer.settle(work, _nack_for(work.message, error), error)
+                with worker.in_span_of(work.message):
+                    self._buffer.settle(work, _nack_for(work.message, error), error)
                 self._count("rejected" if isinstance(error, Reject) else "failed")
             else:
                 self._buffer.settle(work, None)

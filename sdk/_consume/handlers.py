@@ -8,7 +8,6 @@ import inspect
 import logging
 import math
 import secrets
-import threading
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -21,8 +20,11 @@ from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait, Mailbox
 from tallymq._base.tasks import raise_if_cancelled
 from tallymq._base.threads import DaemonThreads
+from tallymq._consume import time_limit
+from tallymq._consume.call import Call
 from tallymq._consume.handler_names import Identify
 from tallymq._consume.interceptor import Interceptor
+from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.signature import Signature
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
@@ -41,7 +43,7 @@ Outcome = Literal["applied", "duplicate", "failed", "rejected"]
 Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
-"""The most threads that one worker leaves behind in calls that timed out."""
+"""The most threads or tasks that one worker leaves behind in calls that timed out."""
 _NOT_ERRORS = (SplitBatch, Decline)
 
 
@@ -84,6 +86,7 @@ class ConsumerSpec:
     sender: Sender | None = None
     """Sends what the handler publishes on its `db`. It is set when the consumer starts."""
     interceptor: Interceptor | None = None
+    pool_queue: PoolQueue | None = None
     on_outcome: Callable[[Outcome, int], None] | None = None
     """Called on the loop with an outcome and a number of messages, once their transaction has ended."""
 
@@ -102,44 +105,6 @@ class HandlerExited(Exception):
     """A handler raised a BaseException such as SystemExit, which would stop the event loop. The attempt fails."""
 
 
-class _Call:
-    """One call of the handler, shared by the loop and the thread that makes it."""
-
-    def __init__(self, messages: Sequence[Message], can_wait: CanWait | None = None) -> None:
-        self.messages = messages
-        self.can_wait = can_wait
-        self.error: BaseException | None = None
-        self.ended_time = math.inf
-        """When the thread finished the call, on the monotonic clock. The loop may learn of that later."""
-        self.reached_handler = False
-        self.on_loop: Future[object] | None = None
-        """The awaitable that the handler returned to its thread, while the loop runs it."""
-        self._lock = threading.Lock()
-        self._began: float | None = None
-        self._expired = False
-
-    def begin(self) -> None:
-        """In the thread: start the clock. Time spent on the inbox's own statements does not count."""
-        self._began = monotonic()
-
-    def end(self) -> None:
-        """In the thread: stop the clock.
-
-        Raises HandlerTimeout if the call has expired. Its message has then been nacked, so nothing may commit.
-        """
-        with self._lock:
-            self._began = None
-            if self._expired:
-                raise HandlerTimeout
-
-    def time_left_s(self, timeout_s: float) -> float:
-        """On the loop: return how much longer the call may take. Once that is 0, the call has expired for good."""
-        with self._lock:
-            left_s = timeout_s if self._began is None else max(0.0, self._began + timeout_s - monotonic())
-            self._expired = left_s == 0
-            return left_s
-
-
 class Worker:
     """Handles one message, or one batch, at a time. Its thread and its database connection are its own."""
 
@@ -152,9 +117,11 @@ class Worker:
         """IDs of messages whose inbox row a timed-out call still locks; shared by the workers of a consumer."""
         self._name = f"tallymq-{spec.topic}-{number}"
         self._thread, self._inbox = self._new_resources()
+        self._task: time_limit.HandlerTask | None = None
+        """Where an async handler with a time limit runs, so that the worker can go on without it."""
         self._abandoned: set[asyncio.Future[None]] = set()
-        """Threads that are still in a call that timed out."""
-        self._call = _Call(())
+        """Threads and tasks that are still in a call that timed out."""
+        self._call = Call(())
         self.is_in_handler = False
         """True during `handle`, and after it was cancelled if the handler goes on in its thread."""
 
@@ -171,6 +138,7 @@ class Worker:
             is_async=spec.is_async,
             takes_lists=spec.takes_lists,
             read_ahead=None if spec.interceptor is None else spec.interceptor.read_ahead,
+            has_time_limit=spec.timeout_s is not None,
         )
 
     @property
@@ -182,6 +150,16 @@ class Worker:
     def ended_time(self) -> float:
         """When the last `handle` ended, on the monotonic clock."""
         return min(self._call.ended_time, monotonic())
+
+    @property
+    def running_since(self) -> float:
+        """When the running handler was called, on the monotonic clock; infinity if none runs. Thread-safe."""
+        call = self._call
+        return call.handler_time if self.is_in_handler and call.ended_time == math.inf else math.inf
+
+    def in_span_of(self, message: Message) -> AbstractContextManager[None]:
+        """Make the span of the last `handle` current again for log lines, if that call had this message."""
+        return self._call.in_span() if any(each.id == message.id for each in self._call.messages) else nullcontext()
 
     @property
     def conflicts(self) -> int:
@@ -197,7 +175,9 @@ class Worker:
         """Wait until fewer than ABANDONED_THREADS_MAX threads hang in calls that timed out."""
         if self.is_stuck:
             log.warning(
-                "%d threads of %s hang in timed-out calls; waiting for one to end", len(self._abandoned), self._name
+                "%d threads or tasks of %s hang in timed-out calls; waiting for one to end",
+                len(self._abandoned),
+                self._name,
             )
             await asyncio.wait(self._abandoned, return_when=asyncio.FIRST_COMPLETED)
 
@@ -208,19 +188,30 @@ class Worker:
         any message of a batch was already handled. While `can_wait` holds, the thread does not wake the loop for a
         success: see `Mailbox`.
         """
-        call = self._call = _Call(messages, can_wait)
+        queue = self._spec.pool_queue
+        if queue is None or not queue.is_needed:
+            self._call = Call(messages, can_wait)
+            return await self._attempt(self._call)
+        # Without `can_wait`, because another topic may be waiting for the connection.
+        self._call = Call(messages)
+        async with queue.turn(self._spec.topic):
+            return await self._attempt(self._call)
+
+    async def _attempt(self, call: Call) -> bool:
+        messages = call.messages
         try:
             spec = self._spec
             if (spans := tracing.active()) is None or (spec.group_commit and len(messages) > 1):
                 return await self._handle(call)
             with spans.processing(messages, spec.group, is_batch=spec.takes_lists, not_errors=_NOT_ERRORS) as span:
+                call.in_span = spans.captured()
                 if not (is_new := await self._handle(call)):
                     span.set_attribute("messaging.tallymq.outcome", "Duplicate")
                 return is_new
-        except Exception as error:
-            # Skip this after a timeout, because the abandoned thread may still lock the key's row. Skip it for a batch
+        except Exception:
+            # Skip this after a timeout, because an abandoned call may still lock the key's row. Skip it for a batch
             # too: its messages are retried one at a time, and their fencing tokens are stored then.
-            abandoned = isinstance(error, HandlerTimeout) and self._thread is not None
+            abandoned = call.abandoned is not None or messages[0].id in self._locked
             if self.reached_handler and not abandoned and len(messages) == 1 and messages[0].attempt_token:
                 await self._note_failed(messages)
             raise
@@ -236,7 +227,7 @@ class Worker:
         except Exception as error:  # noqa: BLE001 - the handler's own error matters more
             log.info("Could not store the fencing token of a failed attempt: %s: %s", type(error).__name__, error)
 
-    async def _handle(self, call: _Call) -> bool:
+    async def _handle(self, call: Call) -> bool:
         if len(call.messages) == 1 and call.messages[0].id in self._locked:
             call.reached_handler = True
             raise HandlerTimeout("an earlier call for this message timed out and still holds its transaction")
@@ -244,32 +235,68 @@ class Worker:
         self.is_in_handler = True
         try:
             if self._thread is not None:
-                return await self._wait_for_call(call, self._thread)
-            run = functools.partial(self._on_loop, call)
-            if self._inbox is not None:
-                return bool(await self._inbox.handle(call.messages, *self._calls(call, run)))
-            await run(call.messages)
+                result = self._start_call(call, self._thread, asyncio.get_running_loop())
+                return await self._wait_for_call(call, result, self._spec.timeout_s)
+            if self._spec.timeout_s is not None:
+                return await self._call_in_task(call, self._spec.timeout_s)
+            return await self._call_async(call, self._inbox)
         except asyncio.CancelledError as error:
-            task = asyncio.current_task()
-            if task is None or task.cancelling():
-                still_running = self._thread is not None
-                raise
-            raise HandlerExited("CancelledError") from error
-        except BaseException as error:
-            if isinstance(error, Exception) or self._thread is not None:
-                raise
-            raise HandlerExited(describe_error(error)) from error
+            _fail_unless_cancelling(error)
+            still_running = self._thread is not None
+            raise
         finally:
             self.is_in_handler = still_running
+
+    async def _call_async(self, call: Call, inbox: Inbox | None) -> bool:
+        run = functools.partial(self._on_loop, call)
+        try:
+            if inbox is not None:
+                return bool(await inbox.handle(call.messages, *self._calls(call, run)))
+            await run(call.messages)
+        except asyncio.CancelledError as error:
+            _fail_unless_cancelling(error)
+            raise
+        except Exception:
+            raise
+        except BaseException as error:
+            raise HandlerExited(describe_error(error)) from error
         return True
 
-    async def _wait_for_call(self, call: _Call, thread: DaemonThreads) -> bool:
-        loop = asyncio.get_running_loop()
-        result = self._start_call(call, thread, loop)
+    async def _call_in_task(self, call: Call, timeout_s: float) -> bool:
+        if self._task is None or self._task.task.done():
+            self._task = time_limit.HandlerTask()
+        runner = self._task
+        inbox = self._inbox
+        result: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+        async def run() -> None:
+            is_new = False
+            try:
+                with call.in_span():
+                    is_new = await self._call_async(call, inbox)
+            except Exception as error:  # noqa: BLE001 - the worker raises it
+                call.error = error
+            except asyncio.CancelledError:
+                result.cancel()
+                raise
+            if not result.done():
+                result.set_result(is_new)
+
+        runner.start(run)
         try:
-            while self._spec.timeout_s is not None and not result.done():
-                if not (left_s := call.time_left_s(self._spec.timeout_s)):
-                    self._abandon(call, thread)
+            return await self._wait_for_call(call, result, timeout_s + time_limit.CANCEL_S)
+        except asyncio.CancelledError:
+            # The message may be released only once its handler has ended.
+            runner.end()
+            runner.task.cancel()
+            await asyncio.wait([runner.task])
+            raise
+
+    async def _wait_for_call(self, call: Call, result: asyncio.Future[bool], timeout_s: float | None) -> bool:
+        try:
+            while timeout_s is not None and not result.done():
+                if not (left_s := call.time_left_s(timeout_s)):
+                    await self._abandon(call)
                     raise self._timed_out()
                 await asyncio.wait([result], timeout=left_s)
             is_new = await result
@@ -282,7 +309,7 @@ class Worker:
             if call.on_loop is not None:
                 call.on_loop.cancel()
 
-    def _start_call(self, call: _Call, thread: DaemonThreads, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
+    def _start_call(self, call: Call, thread: DaemonThreads, loop: asyncio.AbstractEventLoop) -> asyncio.Future[bool]:
         """Start a call in the thread. Return the future of its result, which also completes if `call.error` is set."""
         result: asyncio.Future[bool] = loop.create_future()
         mailbox, inbox, in_thread = self._mailbox or Mailbox(loop), self._inbox, tracing.carried(self._in_thread)
@@ -304,17 +331,33 @@ class Worker:
     def _timed_out(self) -> HandlerTimeout:
         return HandlerTimeout(f"no result within handler_timeout_s ({self._spec.timeout_s:g} s)")
 
-    def _abandon(self, call: _Call, thread: DaemonThreads) -> None:
-        """Abandon the thread of a call, which cannot be interrupted, and take a new thread and connection."""
-        ended = asyncio.wrap_future(self._end_thread(thread))
+    async def _abandon(self, call: Call) -> None:
+        """Leave a call's thread or task behind, end its transaction, and take a new connection."""
+        assert call.abandoned is not None
+        inbox = self._inbox
+        ended = self._end_task() if self._thread is None else asyncio.wrap_future(self._end_thread(self._thread))
         self._abandoned.add(ended)
         ended.add_done_callback(self._abandoned.discard)
-        if self._inbox is not None and len(call.messages) == 1:
-            self._locked.add(call.messages[0].id)
-            ended.add_done_callback(lambda _ended: self._locked.discard(call.messages[0].id))
         self._thread, self._inbox = self._new_resources()
+        try:
+            if inbox is None or self._spec.source is None:
+                return
+            has_ended = inbox.terminate and await time_limit.end_transaction(self._spec.source, inbox.terminate)
+            if not has_ended and len(call.messages) == 1:
+                self._locked.add(call.messages[0].id)
+                ended.add_done_callback(lambda _ended: self._locked.discard(call.messages[0].id))
+        finally:
+            call.abandoned.set_result(None)
 
-    def _in_thread(self, call: _Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
+    def _end_task(self) -> asyncio.Future[None]:
+        # An abandoned call fails, and its inbox then keeps no connection.
+        runner = self._task
+        assert runner is not None
+        self._task = None
+        runner.end()
+        return runner.task
+
+    def _in_thread(self, call: Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
         def invoke(database: tuple[object, ...], messages: Sequence[Message]) -> object:
             result = self._spec.handler(*self._arguments(call, messages, database))
             if not inspect.isawaitable(result):
@@ -334,7 +377,9 @@ class Worker:
                     else:
                         invoke(database, messages)
             finally:
-                call.end()
+                if abandoned := call.end():
+                    abandoned.result()
+                    raise self._timed_out()
 
         try:
             if inbox is not None:
@@ -346,7 +391,7 @@ class Worker:
             raise HandlerExited(describe_error(error)) from error
         return True
 
-    def _on_loop(self, call: _Call, messages: Sequence[Message], *database: object) -> Awaitable[object]:
+    def _on_loop(self, call: Call, messages: Sequence[Message], *database: object) -> Awaitable[object]:
         invoke = functools.partial(self._await_handler, call, database)
         interceptor = self._interceptor_of(messages)
         if interceptor is None and len(messages) == len(call.messages):
@@ -361,35 +406,47 @@ class Worker:
 
         return wrapped()
 
-    async def _await_handler(self, call: _Call, database: tuple[object, ...], messages: Sequence[Message]) -> object:
+    async def _await_handler(self, call: Call, database: tuple[object, ...], messages: Sequence[Message]) -> object:
         result = self._spec.handler(*self._arguments(call, messages, database))
         if not inspect.isawaitable(result):
             raise TypeError("The handler has an async inbox but returned nothing to await.")
+        if self._spec.timeout_s is None:
+            return await finish(await result)
+        call.begin()
         try:
             async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                return await finish(await result)
+                value = await finish(await result)
         except TimeoutError as error:
             if timeout.expired():
                 raise self._timed_out() from error
             raise
+        finally:
+            if abandoned := call.end():
+                await asyncio.shield(asyncio.wrap_future(abandoned))
+                raise self._timed_out()
+        if timeout.expired():
+            # The handler has swallowed its cancellation, and may have skipped a part of its work.
+            raise self._timed_out()
+        return value
 
     def _interceptor_of(self, messages: Sequence[Message]) -> Interceptor | None:
         interceptor = self._spec.interceptor
         return interceptor if interceptor is not None and any(map(interceptor.concerns, messages)) else None
 
-    def _calls(self, call: _Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
+    def _calls(self, call: Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
         """Return the calls of the handler in one transaction: one, or with group commit one for each message."""
         parts = [[each] for each in call.messages] if self._spec.group_commit else [call.messages]
         return [functools.partial(run, part) for part in parts]
 
-    def _span_in_group(self, call: _Call, messages: Sequence[Message]) -> AbstractContextManager[object]:
+    def _span_in_group(self, call: Call, messages: Sequence[Message]) -> AbstractContextManager[object]:
         """Let each message of a group continue its own trace."""
         spans = tracing.active() if len(messages) < len(call.messages) else None
         return nullcontext() if spans is None else spans.processing(messages, self._spec.group, not_errors=_NOT_ERRORS)
 
-    def _arguments(self, call: _Call, messages: Sequence[Message], database: tuple[object, ...]) -> Sequence[object]:
+    def _arguments(self, call: Call, messages: Sequence[Message], database: tuple[object, ...]) -> Sequence[object]:
         """Return the handler's arguments. From here on, a failure is the message's fault."""
         call.reached_handler = True
+        call.handler_time = monotonic()
         return self._spec.signature.arguments(messages, database, batch=self._spec.takes_lists)
 
     async def run_in_thread(self, work: Callable[[], Result]) -> Result:
@@ -454,13 +511,27 @@ class Worker:
             closed = self._end_thread(self._thread)
             if wait:
                 await asyncio.wrap_future(closed)
-        elif self._inbox is not None:
+            return
+        if self._task is not None:
+            idle = self._end_task()
+            if wait:
+                await asyncio.wait([idle])
+        for task in self._abandoned:
+            task.cancel()
+        if self._inbox is not None:
             await self._inbox.close()
 
     def _end_thread(self, thread: DaemonThreads) -> Future[None]:
         closed = thread.submit(self._inbox.close if self._inbox is not None else lambda: None)
         thread.shutdown(wait=False)
         return closed
+
+
+def _fail_unless_cancelling(error: asyncio.CancelledError) -> None:
+    """Raise HandlerExited if the error comes from something that the handler awaited, and not from its own task."""
+    task = asyncio.current_task()
+    if task is not None and not task.cancelling():
+        raise HandlerExited("CancelledError") from error
 
 
 async def _guarded(work: Awaitable[Result]) -> Result:

@@ -14,6 +14,7 @@ import logging
 from collections.abc import Callable, Sequence
 
 from tallymq._base.backoff import backoff_s
+from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
 from tallymq._db.visibility import Unreadable
@@ -28,6 +29,8 @@ log = logging.getLogger("tallymq")
 PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 30.0
 WARN_S = 300.0
 """Interval between warnings during an outage."""
+PROBE_S_MAX = 2.0
+"""A slower probe shows an outage: a pool that cannot connect keeps its callers waiting instead of failing them."""
 CLAIM_FAILURES_MAX = 3
 """An attempt fails once its message could not be claimed this often although the database was reachable."""
 FREE_LOSSES_MAX = 4
@@ -65,6 +68,10 @@ class InboxOutage:
         self._spec = spec
         self._waiting = 0
         self._pausing = 0
+        self._probing: dict[Worker, float] = {}
+        """When each worker began to probe the database, on the monotonic clock."""
+        self.cause = "database"
+        """What has failed last: "database" or "broker"."""
         self._warn_time = 0.0
         self._closing = asyncio.Event()
         self._losses: dict[str, int] = {}
@@ -77,7 +84,8 @@ class InboxOutage:
     @property
     def is_ongoing(self) -> bool:
         """Whether a worker waits for the database, or backs off before it runs its transaction again."""
-        return self._waiting > 0 or self._pausing > 0
+        is_probe_slow = any(monotonic() - since > PROBE_S_MAX for since in list(self._probing.values()))
+        return self._waiting > 0 or self._pausing > 0 or is_probe_slow
 
     def is_suspect(self, message: Message) -> bool:
         """Return whether a message must run alone, because it may be what breaks the connections."""
@@ -89,11 +97,13 @@ class InboxOutage:
         """Call Worker.handle as soon as it can succeed. Raises HandlingCancelled and RunAlone."""
         refused = retries = 0
         while True:
+            cause = "database"
             try:
                 is_new = await worker.handle(messages, can_wait)
             except (SplitBatch, StaleAttempt, Pruned):
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
+                cause = "broker" if isinstance(error, SendFailed) else cause
                 self._warn(_WAITS[type(error)], error)
             except ConnectionLost as error:
                 if worker.reached_handler and self._count_loss(messages, error):
@@ -109,6 +119,7 @@ class InboxOutage:
             else:
                 self._forget_losses(messages)
                 return is_new
+            self.cause = cause
             if retries:
                 await self._pause(retries - 1, is_lost)
             retries += 1
@@ -148,13 +159,16 @@ class InboxOutage:
         """Return once this worker can claim messages; at once if only its cached connection was broken."""
         retries = 0
         is_waiting = False
+        self._probing[worker] = monotonic()
         try:
             while (error := await worker.probe_claim(template)) is not None:
                 self._note(0 if is_waiting else 1, error)
+                self.cause = "database"
                 is_waiting = True
                 await self._pause(retries, is_lost)
                 retries += 1
         finally:
+            del self._probing[worker]
             if is_waiting:
                 self._note(-1)
 

@@ -31,6 +31,7 @@ from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.own_database import OwnDatabase
 from tallymq._inbox.sql import pruning
+from tallymq._inbox.termination import Terminate, prepare_termination
 from tallymq.exceptions import StaleAttempt, TallyError
 from tallymq.types import Message, Reject, Repeat, RetryLater
 
@@ -122,7 +123,11 @@ class Inbox:
         is_async: bool = False,
         takes_lists: bool = False,
         read_ahead: ReadAhead | None = None,
+        has_time_limit: bool = False,
     ) -> None:
+        self._has_time_limit = has_time_limit
+        self.terminate: Terminate | None = None
+        """With `has_time_limit`, how another connection can end the transaction of the latest call."""
         self._source = source
         self._is_async = is_async
         self._takes_lists = takes_lists
@@ -221,6 +226,9 @@ class Inbox:
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
     ) -> Flow[None]:
         """Make the calls for messages that are claimed, and raise unless the transaction may commit."""
+        if self._has_time_limit:
+            preparing = prepare_termination(adapter.dialect, self._claim, messages[0].inbox_id)
+            self.terminate = yield from execute(adapter, connection, preparing)
         if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
             yield adapter.execute(connection, steps.Statement(forbid_commit(_GROUP_CURSOR)))
         guard = yield from self._call(adapter, connection, messages, calls)

@@ -10,8 +10,8 @@ import asyncio
 import functools
 import secrets
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, TypeVar
 
 from tallymq._base.records import Outgoing, queue_of_key
 from tallymq._produce import answers
@@ -28,6 +28,7 @@ from tallymq._produce.batcher import (
     encode_decisions,
     encode_messages,
 )
+from tallymq._produce.circuit_breaker import CircuitBreaker
 from tallymq._produce.claims import Claim, Claimed, Claims
 from tallymq._produce.dispatch import RESIZED, Dispatcher, close_error
 from tallymq._produce.keyless import KeylessQueues
@@ -35,11 +36,13 @@ from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.attempts import STORES_AGAIN, copy_of, forbid_repeat
-from tallymq.exceptions import ClosedError, TallyError, Unavailable, refusal_error
+from tallymq.exceptions import ClosedError, OutcomeUnknown, TallyError, Unavailable, refusal_error
 from tallymq.proto import frames_pb2
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import queue_of_request
 from tallymq.types import Receipt, jitter
+
+Result = TypeVar("Result")
 
 SEQUENCE_MAX = 2**32 - 1
 HELD_BYTES_MAX = 64 * 1024 * 1024
@@ -61,6 +64,7 @@ class Engine:
         self.open_ids: set[str] = set()
         """The ids of the outbox shipper's half messages whose database transaction has not ended."""
         self.claims = Claims()
+        self._breaker = CircuitBreaker(cluster) if self.settings.circuit_breaker else None
         self.on_new_instance: Callable[[], None] = lambda: None
         """Called when the instance id changes, so that the check sessions register the new one."""
         self.frames_sent = 0
@@ -82,12 +86,18 @@ class Engine:
         self._tasks: set[asyncio.Task[None]] = set()
         self.closed = False
 
+    def with_breaker(
+        self, store: Callable[[], Awaitable[Result]], interrupted: type[TallyError] = OutcomeUnknown
+    ) -> Awaitable[Result]:
+        """Store messages under the circuit breaker, if the client has one: see `CircuitBreaker.run`."""
+        return store() if self._breaker is None else self._breaker.run(store, interrupted)
+
     async def publish(self, outgoing: Outgoing, timeout_s: float) -> Receipt:
         """Store a message that is visible at once. Raises TallyError."""
         deadline = self.loop.time() + timeout_s
         kind: Kind = "idempotent" if outgoing.request_id else "publish"
         try:
-            receipt: Receipt = await self._store(kind, outgoing, deadline, None)
+            receipt: Receipt = await self.with_breaker(functools.partial(self._store, kind, outgoing, deadline, None))
         except TallyError as error:
             if not outgoing.request_id:
                 forbid_repeat(error, STORES_AGAIN)

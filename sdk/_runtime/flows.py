@@ -102,7 +102,7 @@ def prepare(message: Outgoing, timeout_s: float, claim: Claim) -> Flow[HalfHandl
     """Store a half message that the caller will decide. No check decides it while `claim` is held."""
     try:
         handle: HalfHandle = yield EngineCall(
-            lambda runtime: runtime.prepare_claimed(message, timeout_s, claim),
+            lambda runtime: runtime.engine.with_breaker(partial(runtime.prepare_claimed, message, timeout_s, claim)),
             can_wait=lambda runtime: runtime.engine.would_queue("prepare", message),
         )
     except BaseException:

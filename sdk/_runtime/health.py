@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Sequence
 
 from tallymq._base.metrics_server import MetricsServer, page_of
-from tallymq.types import Health
+from tallymq._transport.routes import Routes
+from tallymq.types import Health, jitter
 
+RETRY_S = 2.0
 NOT_STARTED = Health(is_live=True, problems=("The client has not started.",))
 NO_SESSION = Health(is_live=True, problems=("The client cannot reach the broker to answer checks.",))
+NO_BROKER = Health(is_live=True, problems=("The client cannot reach the broker.",))
 CLOSING = Health(is_live=True, problems=("The client is closing.",))
 CLOSED = Health(is_live=False, problems=("The client is closed.",))
 METRICS = {"tallymq_worker_up": ("gauge", "1 if the worker is ready")}
@@ -17,7 +21,18 @@ METRICS = {"tallymq_worker_up": ("gauge", "1 if the worker is ready")}
 def combined(parts: Sequence[Health]) -> Health:
     """Return the health of a client that has these parts."""
     problems = tuple(problem for part in parts for problem in part.problems)
-    return Health(is_live=all(part.is_live for part in parts), problems=problems)
+    handlers = [part.oldest_handler for part in parts if part.oldest_handler is not None]
+    oldest = max(handlers, key=lambda handler: handler.running_s, default=None)
+    return Health(is_live=all(part.is_live for part in parts), problems=problems, oldest_handler=oldest)
+
+
+async def watch_broker(routes: Routes) -> None:
+    """Keep `routes.unreachable_since` current in a client that makes no call. Routes, once known, notice an outage."""
+    routes.refresh_soon()
+    while True:
+        await asyncio.sleep(jitter(RETRY_S))
+        if routes.unreachable_since is not None:
+            routes.refresh_soon()
 
 
 def health_server(health: Callable[[], Health]) -> MetricsServer:

@@ -431,7 +431,7 @@ class Registry(ABC):
                 transaction. The handler still takes `(message, db)`. If one call fails, all are rolled back and run
                 again one at a time, so whatever the handler does outside `db` may happen twice.
             handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one goes on
-                in its thread, but its `db` is rolled back.
+                in its thread. Its `db` cannot commit and, except on SQLite, loses its locks at once.
             decode: Whether the handler gets the decoded body instead of a `Message`. By default it does if its
                 annotation asks for a model and it has no other decorator, which might expect a `Message`.
             **options: `retry`, `ordered`, `start_at`, `tags`, `where`, `broadcast` and more: see `SubscribeOptions`.

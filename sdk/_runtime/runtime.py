@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
@@ -14,12 +15,13 @@ from tallymq._base.callables import wraps_async
 from tallymq._base.mailbox import Mailbox
 from tallymq._base.records import Outgoing, with_outbox_header
 from tallymq._base.settings import SETTLE_S_MIN, Settings
-from tallymq._base.tasks import complete_all
+from tallymq._base.tasks import complete_all, stop_tasks
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
 from tallymq._consume.interceptor import Consuming, Interceptor
 from tallymq._consume.isolation import Isolation
+from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.puller import Puller, PullSpec
 from tallymq._db.checker import HANGING_MAX, Checker
 from tallymq._db.identity import Identity
@@ -35,7 +37,17 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
 from tallymq._pruning.upkeep import Upkeep
-from tallymq._runtime.health import CLOSED, CLOSING, NO_SESSION, NOT_STARTED, combined, health_server
+from tallymq._runtime.background_start import BackgroundStart
+from tallymq._runtime.health import (
+    CLOSED,
+    CLOSING,
+    NO_BROKER,
+    NO_SESSION,
+    NOT_STARTED,
+    combined,
+    health_server,
+    watch_broker,
+)
 from tallymq._runtime.renaming import refuse_renamed
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._transactions.checks import CheckFunction, Checks
@@ -143,6 +155,9 @@ class Runtime:
         self._pullers: set[Puller] = set()
         self._has_claims = False
         self._has_started = False
+        self._background_start = BackgroundStart()
+        self._broker_watch: asyncio.Task[None] | None = None
+        self._pool_queues: dict[object, PoolQueue] = {}
         self._health_server: asyncio.Server | None = None
         self._closing: asyncio.Task[None] | None = None
         self.cluster.channels.watch(self._is_settled)
@@ -175,6 +190,13 @@ class Runtime:
             self._sessions.start()
 
     async def start(self, timeout_s: float) -> None:
+        """Start now or, without `fail_fast`, as soon as the broker allows. Raises TallyError."""
+        if self._registry.settings.fail_fast:
+            await self._start(timeout_s)
+        else:
+            await self._background_start.run(partial(self._start, timeout_s))
+
+    async def _start(self, timeout_s: float) -> None:
         """Wait for a check session, then start the consumers that are not yet running. Raises TallyError."""
         deadline = self.engine.loop.time() + timeout_s
 
@@ -196,6 +218,7 @@ class Runtime:
                     f"No node accepted a session within {timeout_s:g} s, of {addresses}.{connect_error}"
                 ) from None
         await self._topics.ensure_all(deadline)
+        self._share_pools()
         for number, registered in enumerate(self._registry.consumers):
             if number not in self._started:
                 spec = await _with_inbox_kind(registered, probe_s())
@@ -205,7 +228,8 @@ class Runtime:
                 await refuse_renamed(self.cluster, spec, own, self._executor, probe_s())
                 sender = self._registry._sender(self, spec.source)
                 interceptor = self._registry._interceptor(spec)
-                spec = replace(spec, sender=sender, interceptor=interceptor)
+                pool_queue = self._pool_queues.get(spec.source and spec.source.pool)
+                spec = replace(spec, sender=sender, interceptor=interceptor, pool_queue=pool_queue)
                 make = partial(Consumer, self.engine, spec, self._isolation)
                 consumer = interceptor.consumer(make, self.engine, self._checker)
                 await consumer.start(deadline)
@@ -213,6 +237,23 @@ class Runtime:
                 if spec.source is not None and self._closing is None:
                     self._upkeep.add(spec.source, spec.group, spec.topic)
         self._has_started = True
+        if not (self._has_streams or self._broker_watch or self._closing) and self.cluster.settings.transport.has_nodes:
+            self._broker_watch = asyncio.create_task(watch_broker(self.cluster.routes))
+
+    @property
+    def _has_streams(self) -> bool:
+        """Whether a check session or a consumer would report an outage of the broker."""
+        return self._sessions is not None or bool(self._started)
+
+    def _share_pools(self) -> None:
+        """Give each pool of a known size a queue, and tell it of its handlers."""
+        concurrency: defaultdict[object, Counter[str]] = defaultdict(Counter)
+        for spec in self._registry.consumers:
+            if spec.source is not None and spec.source.pool_size is not None:
+                self._pool_queues.setdefault(spec.source.pool, PoolQueue(spec.source.pool_size))
+                concurrency[spec.source.pool][spec.topic] += spec.concurrency
+        for pool, by_topic in concurrency.items():
+            self._pool_queues[pool].set_concurrency(by_topic)
 
     def health(self) -> Health:
         """Return the client's health, without I/O. Thread-safe."""
@@ -224,6 +265,8 @@ class Runtime:
             parts.append(NOT_STARTED)
         if self._sessions is not None and not self._sessions.is_open:
             parts.append(NO_SESSION)
+        if not self._has_streams and self.cluster.routes.unreachable_since is not None:
+            parts.append(NO_BROKER)
         return combined(parts)
 
     async def serve_health(self, listener: socket.socket) -> None:
@@ -311,7 +354,8 @@ class Runtime:
     ) -> Result:
         """Run `prepare` with a timeout, or raise Deferred if the messages must go to the outbox."""
         if self._outbox is None:
-            return await prepare(timeout_s)
+            # The error is definite even for a half message that was stored, since its transaction rolls back.
+            return await self.engine.with_breaker(partial(prepare, timeout_s), Unavailable)
         within_s = min(timeout_s, self._registry.settings.fallback_after_s)
         await self._outbox.check(outgoing, within_s)
         try:
@@ -393,6 +437,9 @@ class Runtime:
     async def _close(self) -> None:
         timeout_s = self._registry.settings.shutdown_timeout_s
         deadline = self.engine.loop.time() + timeout_s
+        await self._background_start.close()
+        if self._broker_watch is not None:
+            await stop_tasks([self._broker_watch])
         for puller in self._pullers:
             puller.stop_soon()
         await asyncio.gather(self._upkeep.close(), *(consumer.close(timeout_s) for consumer in self._started.values()))

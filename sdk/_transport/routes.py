@@ -95,6 +95,11 @@ class Routes:
         """See `RouteRequests.connect_error`."""
         return self._requests.connect_error
 
+    @property
+    def unreachable_since(self) -> float | None:
+        """See `RouteRequests.unreachable_since`."""
+        return self._requests.unreachable_since
+
     def node_addresses(self) -> frozenset[str]:
         """Return the client addresses of all known nodes. Empty before the first reply."""
         return frozenset(self.addresses.values())
@@ -330,6 +335,7 @@ class Routes:
             self.watch.offer(server, reply)
 
     async def _pushed(self, server: str, reply: messaging_pb2.RouteReply) -> None:
+        self._requests.unreachable_since = None
         await self._choose_path(server + FORWARDING if self.is_forwarding else server, reply)
         self._update_cluster(server, reply, asks=0)
         # A pushed time may be old, so only a poll sets the clock.

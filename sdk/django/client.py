@@ -39,6 +39,8 @@ OPTIONS = (
     "CREDENTIAL_FILE",
     "INBOX_KEEP",
     "GUARD",
+    "CIRCUIT_BREAKER",
+    "FAIL_FAST",
 )
 KNOWN = {"URL", "SERVICE", "GROUP", "TOPICS", "DATABASE", "TLS", "SECRET", *OPTIONS}
 _lock = threading.Lock()

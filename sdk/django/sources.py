@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 from django.db import connections, reset_queries
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
@@ -9,6 +11,9 @@ from django.db.utils import load_backend
 from tallymq._base.threads import at_thread_exit
 from tallymq._db.adapter import Adapter
 from tallymq._db.sources import Source
+
+DEFAULT_POOL_SIZE = 4
+"""The default of psycopg's pool, which Django uses."""
 
 at_thread_exit.append(connections.close_all)
 
@@ -25,7 +30,16 @@ def source_of_alias(alias: str) -> Source:
     source = Source(lambda: connections[alias], give_back, pooled=True)
     source.open_own = lambda: _private_connection(alias)
     source.unpooled = Source(source.open_own)
+    source.pool_size = lambda: _pool_size(alias)
     return source
+
+
+def _pool_size(alias: str) -> int:
+    if not (options := connections.settings[alias]["OPTIONS"].get("pool")):
+        return sys.maxsize
+    if options is True:
+        return DEFAULT_POOL_SIZE
+    return int(options.get("max_size") or options.get("min_size") or DEFAULT_POOL_SIZE)
 
 
 def _release_connections() -> None:

@@ -179,7 +179,7 @@ def read_payload(message: Message, kind: str | None) -> Command:
 
 
 def report_health(health: Health) -> None:
-    oldest = getattr(health, "oldest_handler", None)
+    oldest = health.oldest_handler
     handler = oldest and {"topic": oldest.topic, "running_ms": round(oldest.running_s * 1000)}
     emit("health", live=health.is_live, ready=health.is_ready, problems=health.problems, oldest_handler=handler)
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import sys
 import time
+from collections.abc import Callable
 from typing import Any
 
 from tallymq._base.clock import monotonic
@@ -16,6 +18,17 @@ POOL_WAIT_S = 30.0
 """How long to wait for a connection of an exhausted psycopg2 pool, which has no queue of its own."""
 _POOL_POLL_S = 0.01
 
+
+def _pooled(
+    pool: object, take: Callable[[], Any], give_back: Callable[[Adapter, Any], Any], size: Callable[[], int | None]
+) -> Source:
+    source = Source(take, give_back, pooled=True)
+    source.pool = pool
+    # A pool without a limit gives 0 or None.
+    source.pool_size = lambda: size() or sys.maxsize
+    return source
+
+
 # No driver has a public way to connect as its pool does. If a version lacks the private attribute used below,
 # `unpooled` stays the pool itself, and its users may have to wait for a free connection.
 
@@ -27,7 +40,7 @@ def from_asyncpg_pool(pool: Any) -> Source:
             await pool._setup(connection)
         return connection
 
-    source = Source(pool.acquire, lambda _adapter, connection: pool.release(connection), pooled=True)
+    source = _pooled(pool, pool.acquire, lambda _adapter, connection: pool.release(connection), pool.get_max_size)
     if hasattr(pool, "_get_new_connection"):
         source.unpooled = Source(connect)
     return source
@@ -60,7 +73,7 @@ def from_psycopg_pool(pool: Any) -> Source:
         return _detach_from_pool(await pool._connect())
 
     is_async = inspect.iscoroutinefunction(pool.getconn)
-    source = Source(pool.getconn, give_back_async if is_async else give_back, pooled=True)
+    source = _pooled(pool, pool.getconn, give_back_async if is_async else give_back, lambda: pool.max_size)
     if is_async:
         # A blocking connection cannot be closed safely while another thread may be using it.
         source.retire = lambda connection: connection.pgconn.finish()
@@ -97,7 +110,7 @@ def from_psycopg2_pool(pool: Any) -> Source:
         finally:
             pool.putconn(connection)
 
-    source = Source(take, give_back, pooled=True)
+    source = _pooled(pool, take, give_back, lambda: pool.maxconn)
     if hasattr(pool, "_kwargs"):
         source.unpooled = Source(lambda: psycopg2.connect(*pool._args, **pool._kwargs))
     return source
@@ -154,7 +167,7 @@ def from_aiomysql_pool(pool: Any) -> Source:
 
         return aiomysql.connect(**pool._conn_kwargs)
 
-    source = Source(pool.acquire, give_back, pooled=True)
+    source = _pooled(pool, pool.acquire, give_back, lambda: pool.maxsize)
     source.open_own = open_own
     source.retire = lambda connection: connection.close()
     if hasattr(pool, "_conn_kwargs"):

@@ -32,6 +32,10 @@ class Source:
         """Closes a connection or returns it to its pool. With an async adapter the result is awaitable."""
         self.pooled = pooled
         """True if opening is cheap, so that connections should be returned at once."""
+        self.pool: object = self
+        """The same for all sources that share a pool."""
+        self.pool_size: Callable[[], int] | None = None
+        """Returns the most connections that the pool lends. None if it has no limit, or no public one."""
         self.retire: Callable[[Any], object] = lambda _connection: None
         """Keeps the `db` of a failed handler from committing again, where `give_back` does not. A task that the handler
         has started may still write through it, as after `asyncio.gather` has raised.

@@ -54,6 +54,8 @@ class RouteRequests:
         self.outages = OutageLog(channels, path, warns=warns)
         self._problems: dict[str, str] = {}
         """The error from each address since the last successful refresh."""
+        self.unreachable_since: float | None = None
+        """Since when, in loop time, no server has answered a refresh even with a refusal. None if one has."""
         self._count = 0
         """How many requests were sent. It numbers them."""
         self._asked: dict[str, int] = {}
@@ -120,11 +122,13 @@ class RouteRequests:
         # The spread grows with the number of clients. With many, a silent node is more likely busy than gone.
         head_start_s = HEAD_START_S + self._watch.spread_s / 4
         try:
-            return await race(candidates, ask, head_start_s, late_head_start_s=LATE_HEAD_START_S)
+            answer = await race(candidates, ask, head_start_s, late_head_start_s=LATE_HEAD_START_S)
         except TallyError:
             if self._path.forwarder != forwarder:
                 return None
             raise self._no_answer(errors, began) from None
+        self.unreachable_since = None
+        return answer
 
     async def denial(self, address: str, topic: str) -> TallyError | None:
         """Ask for one topic, and return the error if the client has no grant for it."""
@@ -165,6 +169,10 @@ class RouteRequests:
         outdated = [each.message for each in errors if isinstance(each, _CannotForward)]
         if outdated and self._path.mode is Mode.FORCED:
             return ConfigurationError(" ".join(outdated), hint='Upgrade the nodes, or set forwarding to "auto".')
+        if any(isinstance(each, Refused) for each in errors):
+            self.unreachable_since = None
+        elif self.unreachable_since is None:
+            self.unreachable_since = began
         # A route request has no side effects, so every failure counts as Unavailable.
         problem = Unavailable(f"No node of the cluster answered.{self.connect_error}")
         self.outages.failed(problem, errors, began)

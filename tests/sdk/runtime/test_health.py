@@ -81,7 +81,7 @@ def test_a_client_is_not_ready_while_messages_wait_for_the_database(memory_broke
         tally.start()
         db.execute("ALTER TABLE tallymq_inbox RENAME TO elsewhere")
         tally.publish("jobs", "x")
-        wait_for_problem(tally, "cannot commit")
+        wait_for_problem(tally, "cannot commit its transactions. It waits for the database")
         db.execute("ALTER TABLE elsewhere RENAME TO tallymq_inbox")
         wait_until_ready(tally)
 
@@ -96,6 +96,28 @@ def test_a_client_is_not_ready_while_its_workers_are_stuck(memory_broker):
         wait_for_problem(tally, "stuck")
         freed.set()
         wait_until_ready(tally)
+
+
+def test_health_names_the_handler_that_has_run_longest(memory_broker):
+    began = threading.Semaphore(0)
+    freed = threading.Event()
+
+    def wait(_message):
+        began.release()
+        freed.wait(DEADLINE_S)
+
+    with Tally(memory_broker.url) as tally:
+        tally.consumer("younger", group="g")(wait)
+        tally.consumer("older", group="g")(wait)
+        tally.start()
+        for topic in ("older", "younger"):
+            tally.publish(topic, "x")
+            assert began.acquire(timeout=DEADLINE_S)
+        health = tally.health()
+        freed.set()
+        wait_for("no running handler", lambda: tally.health().oldest_handler is None)
+    assert health.oldest_handler.topic == "older"
+    assert health == Health(is_live=True)
 
 
 async def test_a_client_whose_worker_was_cancelled_is_not_live(memory_broker):
