@@ -7,9 +7,11 @@ from the type are passed on.
 from __future__ import annotations
 
 import functools
+import json
 import re
 import typing
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from decimal import Decimal
 from typing import Any
 
 from tallymq._optional import load
@@ -18,6 +20,8 @@ _Decoder = Callable[[bytes], Any]
 
 ERRORS_MAX = 5
 """How many of pydantic's errors are reported."""
+_LONG_NUMBER = re.compile(rb"[:,\[]\s*-?[\d.]{16}")
+"""A float keeps every number of up to 15 digits."""
 _MSGSPEC_PATH = re.compile(r" - at (?:`key` in )?`(\$[\w.\[\]]*)`\Z")
 _MSGSPEC_WITHOUT_INPUT = re.compile(
     r"Expected `[^`]+`(, got `\w+`)?"
@@ -48,7 +52,9 @@ def check_target(target: object) -> None:
 def _decoder(target: object) -> _Decoder:
     classes = set(_classes(target, set()))
     if any(hasattr(each, "__pydantic_validator__") for each in classes):
-        return _pydantic_decoder(target, {name for each in classes for name in _field_names(each)})
+        run = _pydantic_decoder(target, {name for each in classes for name in _field_names(each)})
+        decimals = {name for each in classes for name in _decimal_fields(each)}
+        return lambda body: run(_with_quoted_decimals(body, decimals))
     return _msgspec_decoder(target)
 
 
@@ -82,6 +88,47 @@ def _fields(kind: type) -> dict[str, object]:
 
 def _field_names(kind: type) -> list[str]:
     return [*_fields(kind), *(field.alias for field in getattr(kind, "model_fields", {}).values() if field.alias)]
+
+
+def _decimal_fields(kind: type) -> Iterator[str]:
+    """Yield the JSON names of the fields whose values can only be decimals."""
+    for name, annotation in _fields(kind).items():
+        if _holds_decimals(annotation):
+            yield name
+            alias = getattr(getattr(kind, "model_fields", {}).get(name), "validation_alias", None)
+            if isinstance(alias, str):
+                yield alias
+
+
+def _holds_decimals(annotation: object) -> bool:
+    parts = [each for each in typing.get_args(annotation) if each not in (type(None), ...)]
+    origin = typing.get_origin(annotation)
+    if origin is typing.Annotated:
+        parts = parts[:1]
+    elif origin in (dict, Mapping):
+        parts = parts[1:]
+    return all(map(_holds_decimals, parts)) if parts else annotation is Decimal
+
+
+def _with_quoted_decimals(body: bytes, fields: set[str]) -> bytes:
+    """Turn the numbers in these fields that a float would round into strings. pydantic reads a number as a float."""
+    if not fields or not _LONG_NUMBER.search(body):
+        return body
+
+    def convert(value: object, *, is_decimal: bool) -> object:
+        if isinstance(value, dict):
+            return {name: convert(each, is_decimal=is_decimal or name in fields) for name, each in value.items()}
+        if isinstance(value, list):
+            return [convert(each, is_decimal=is_decimal) for each in value]
+        if isinstance(value, Decimal):
+            return str(value) if is_decimal and Decimal(str(float(value))) != value else float(value)
+        return value
+
+    try:
+        return json.dumps(convert(json.loads(body.decode(), parse_float=Decimal), is_decimal=False)).encode()
+    except (ValueError, ArithmeticError, RecursionError):
+        # pydantic reports what is wrong.
+        return body
 
 
 def _msgspec_decoder(target: object) -> _Decoder:

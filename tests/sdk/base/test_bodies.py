@@ -23,6 +23,7 @@ from sqlalchemy.orm import sessionmaker
 from tallymq import AsyncTally, ConfigurationError, DecodeError, HalfMessage, Message, RetryLater, Tally, exceptions
 from tallymq._base.encoding import encode_body
 from tallymq._base.records import outgoing, readable
+from tallymq._decoding import decode
 from tallymq.memory import Broker
 from tallymq.proto import messaging_pb2
 from tests.support.waiting import wait_for
@@ -266,3 +267,16 @@ def test_retry_later_takes_seconds_or_a_timedelta() -> None:
 def test_spaces_around_a_url_and_its_addresses_are_ignored(space: str, memory_broker: Broker) -> None:
     assert Tally(f"{space}tally://a:1{space},{space}b/{space}").settings.addresses == ("a:1", "b:7070")
     assert Tally(f"{space}{memory_broker.url}{space}").settings.transport.owner is memory_broker
+
+
+def test_a_pydantic_model_reads_a_decimal_exactly_from_a_json_number():
+    class Invoice(pydantic.BaseModel):
+        net_amount: Decimal | None = pydantic.Field(alias="netAmount")
+        taxes: dict[str, Decimal]
+        note: object
+
+    long = "12345678901234567.89"
+    invoice = decode(f'{{"netAmount": {long}, "taxes": {{"vat": {long}}}, "note": {long}}}'.encode(), Invoice)
+    assert invoice.net_amount == Decimal(long)
+    assert invoice.taxes == {"vat": Decimal(long)}
+    assert invoice.note == float(long)
