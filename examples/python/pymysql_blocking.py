@@ -34,7 +34,7 @@ def connect(database: str) -> Connection:
 
 def main(url: str, database: str) -> None:
     done = threading.Event()
-    with Tally(url, service="bank", database=database) as tally:
+    with Tally(url, service="bank", database=database, circuit_breaker=True) as tally:
         tally.migrate()
         tally.declare_topic("transfers", order="key")
 

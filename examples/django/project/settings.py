@@ -16,5 +16,6 @@ TALLYMQ = {
     "URL": os.environ.get("TALLY", "tally://localhost:7070"),
     "SERVICE": "bank",
     "GUARD": "connection",
+    "CIRCUIT_BREAKER": True,
     "TOPICS": {"transfers": {"order": "key"}},
 }
