@@ -26,8 +26,11 @@ test("the time limit", { concurrency: true }, async (t) => {
         firstSignal = signal;
         lateWrite = resumed.then(() => service.write(tx, "late"));
         await service.write(tx, "early");
-        await service.sql(SLEEP, tx).catch(String);
-        await resumed;
+        // An ORM that counts its savepoints must still roll back the whole transaction.
+        await service.savepoint(tx, async (inner) => {
+          await service.sql(SLEEP, inner).catch(String);
+          await resumed;
+        });
       };
       // The retry needs the first attempt's lock on the inbox row.
       await service.received(handle, { timeoutMs: 1_000 });

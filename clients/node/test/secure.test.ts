@@ -45,3 +45,13 @@ test("half-written files leave the last token and certificate in use", async (t)
   assert.match(service.logs.join(), /the last token stays/);
   assert.match(service.logs.join(), /does not match the key/);
 });
+
+test("a service without a producer's grant is ready again after a failure", async (t) => {
+  let isFailing = false;
+  const token = () => (isFailing ? assert.fail("no token") : (process.env.TEST_GUEST_TOKEN as string));
+  const { tally } = await Service.start(t, "driver", { tls, token, topics: [] });
+  isFailing = true;
+  await waitFor("a problem", () => !tally.health().ready);
+  isFailing = false;
+  await waitFor("readiness", () => tally.health().ready);
+});

@@ -5,6 +5,7 @@ from importlib.metadata import version
 
 import pytest
 
+from tallymq import Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
@@ -12,6 +13,7 @@ from tests.support import nodejs, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, MySql, Postgres
+from tests.support.waiting import DEADLINE_S
 
 
 def assert_node_tests_pass(name, cluster, server, **variables):
@@ -48,7 +50,11 @@ def test_the_adapters_and_the_client(database, tmp_path):
 def test_tls_and_tokens(tmp_path):
     with Cluster.create(tmp_path, operator="operator") as secure, Postgres() as server:
         secure.start()
+        guest = AccessKey.generate()
+        with Tally(secure.url, tls=secure.nodes[0].certificates.tls, timeout_s=DEADLINE_S) as tally:
+            tally.admin.create_user("guest", guest)
         variables = {
+            "TEST_GUEST_TOKEN": guest.credential,
             "TEST_TOKEN": enable_authorization(secure, "root"),
             "TEST_UNKNOWN_TOKEN": AccessKey.generate().credential,
             "TEST_CERTIFICATES": str(tmp_path / "certs"),

@@ -50,7 +50,6 @@ export class Interrupter<Tx> {
       isBusy = false;
     });
     const cancel = async (other: Session) => {
-      // On MySQL the key names a connection, which may serve another transaction once this method has returned.
       if (isBusy) await other.run(cancellation(other, transactionKey));
     };
     const deadline = now() + INTERRUPT_MS_MAX;
@@ -62,7 +61,8 @@ export class Interrupter<Tx> {
       }
       return await answer;
     } catch (error) {
-      isBusy = false;
+      // A cancellation may still wait for the pool. MySQL's names a connection, which may have another user by then.
+      if (!db.isPostgres) isBusy = false;
       const event = "A statement of a timed-out handler was not cancelled, and may keep its locks until it ends";
       this.problems.logRarely("warn", event, describe(error));
       return "lost";
