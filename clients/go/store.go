@@ -188,7 +188,7 @@ func (t *transaction[Tx]) call(out *Out, work func(Tx, *Out) error) error {
 	defer out.close()
 	out.savepoints = &t.guard.Savepoints
 	err := markStack(func() error { return work(t.tx, out) })
-	t.inner.Reclaim()
+	err = cmp.Or(err, t.inner.Reclaim(out.ctx))
 	if t.guard.MayHaveAutocommitted.Load() {
 		t.db.client.logRarely(slog.LevelWarn, "", "tallymq: SQLite has rolled back a transaction after an error. If a "+
 			"statement from tx.PrepareContext ran afterwards, its work is committed, and a retry repeats that work. "+

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"reflect"
-	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -16,7 +15,7 @@ import (
 type guarded struct {
 	pgx.Tx
 	guard       *tables.Guard
-	hasEnded    *atomic.Bool
+	calls       *calls
 	isSavepoint bool
 	// messages is how many messages had been published when the savepoint was set.
 	messages int
@@ -27,7 +26,7 @@ var preparedField, _ = reflect.TypeFor[pgx.Conn]().FieldByName("preparedStatemen
 
 // textOf returns the SQL that pgx runs for an argument that may be the name of a prepared statement.
 func (g *guarded) textOf(sql string) string {
-	if g.hasEnded.Load() {
+	if g.calls.hasEnded() {
 		return sql // The connection may serve another goroutine by now.
 	}
 	if preparedField.Type != reflect.TypeFor[map[string]*pgconn.StatementDescription]() {
@@ -53,17 +52,21 @@ func (g *guarded) Conn() *pgx.Conn {
 }
 
 func (g *guarded) Begin(ctx context.Context) (pgx.Tx, error) {
+	g.calls.enter()
+	defer g.calls.leave()
 	savepoint, err := g.Tx.Begin(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return &guarded{Tx: savepoint, guard: g.guard, hasEnded: g.hasEnded, isSavepoint: true, messages: g.guard.Savepoints.Messages()}, nil
+	return &guarded{Tx: savepoint, guard: g.guard, calls: g.calls, isSavepoint: true, messages: g.guard.Savepoints.Messages()}, nil
 }
 
 func (g *guarded) Commit(ctx context.Context) error {
 	if !g.isSavepoint {
 		return g.guard.Refuse()
 	}
+	g.calls.enter()
+	defer g.calls.leave()
 	return g.Tx.Commit(ctx)
 }
 
@@ -71,6 +74,8 @@ func (g *guarded) Rollback(ctx context.Context) error {
 	if !g.isSavepoint {
 		return g.guard.Refuse()
 	}
+	g.calls.enter()
+	defer g.calls.leave()
 	err := g.Tx.Rollback(ctx)
 	if !errors.Is(err, pgx.ErrTxClosed) {
 		g.guard.Savepoints.NoteRollback(g.messages)
@@ -79,6 +84,8 @@ func (g *guarded) Rollback(ctx context.Context) error {
 }
 
 func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.CommandTag, error) {
+	g.calls.enter()
+	defer g.calls.leave()
 	if err := g.guard.Admit(g.textOf(sql)); err != nil {
 		return pgconn.CommandTag{}, err
 	}
@@ -87,6 +94,8 @@ func (g *guarded) Exec(ctx context.Context, sql string, args ...any) (pgconn.Com
 }
 
 func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.StatementDescription, error) {
+	g.calls.enter()
+	defer g.calls.leave()
 	if controlsSavepoints := g.guard.NotePrepared(sql); !controlsSavepoints {
 		if err := g.guard.Admit(sql); err != nil {
 			return nil, err
@@ -97,20 +106,32 @@ func (g *guarded) Prepare(ctx context.Context, name, sql string) (*pgconn.Statem
 }
 
 func (g *guarded) Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error) {
+	g.calls.enter()
+	defer g.calls.leave()
 	rows, err := g.Tx.Query(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
 	return guardedRows{rows, g.guard, ctx}, g.guard.NoteResult(ctx, err)
 }
 
 func (g *guarded) QueryRow(ctx context.Context, sql string, args ...any) pgx.Row {
+	g.calls.enter()
+	defer g.calls.leave()
 	row := g.Tx.QueryRow(g.guard.Context(ctx, g.textOf(sql)), sql, args...)
 	return scanFunc(func(targets ...any) error { return g.guard.NoteResult(ctx, row.Scan(targets...)) })
 }
 
 func (g *guarded) SendBatch(ctx context.Context, batch *pgx.Batch) pgx.BatchResults {
+	g.calls.enter()
+	defer g.calls.leave()
 	for _, query := range batch.QueuedQueries {
 		ctx = g.guard.Context(ctx, g.textOf(query.SQL))
 	}
 	return guardedBatch{g.Tx.SendBatch(ctx, batch), g.guard, ctx}
+}
+
+func (g *guarded) CopyFrom(ctx context.Context, table pgx.Identifier, columns []string, rows pgx.CopyFromSource) (int64, error) {
+	g.calls.enter()
+	defer g.calls.leave()
+	return g.Tx.CopyFrom(ctx, table, columns, rows)
 }
 
 // guardedBatch is the application's side of a batch's results.

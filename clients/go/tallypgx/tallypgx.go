@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -66,8 +65,8 @@ func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.
 		conn.Release()
 		return nil, nil, err
 	}
-	inner := &shared{transaction: transaction{tx}, pool: d.pool, pooled: conn}
-	return inner, &guarded{Tx: tx, guard: guard, hasEnded: &inner.hasEnded}, nil
+	inner := &shared{transaction: transaction{tx}, pool: d.pool, pooled: conn, calls: &calls{ended: make(chan struct{})}}
+	return inner, &guarded{Tx: tx, guard: guard, calls: inner.calls}, nil
 }
 
 func (driver) Adopt(tx pgx.Tx) (tables.Querier, error) {
@@ -116,9 +115,9 @@ func (t transaction) Rollback(ctx context.Context) error {
 // shared is the library's side of a transaction of the application.
 type shared struct {
 	transaction
-	pool     *pgxpool.Pool
-	pooled   *pgxpool.Conn // nil once the connection has left the pool
-	hasEnded atomic.Bool
+	pool   *pgxpool.Pool
+	pooled *pgxpool.Conn // nil once the connection has left the pool
+	calls  *calls
 }
 
 func (s *shared) LeavePool(ctx context.Context) error {
@@ -145,13 +144,19 @@ func (s *shared) hijack() {
 	}
 }
 
-// Reclaim has nothing to do, because a plain pgx.Tx fails with open rows too.
-func (s *shared) Reclaim() {}
+// Reclaim closes no rows, because a plain pgx.Tx fails with open rows too.
+func (s *shared) Reclaim(context.Context) error {
+	if isInUse := s.calls.close(); isInUse {
+		return errStillInUse
+	}
+	return nil
+}
 
 // Revoke takes the connection out of the pool and cuts it, since a pgx.Tx is not safe for concurrent use.
 func (s *shared) Revoke() {
 	s.hijack()
-	s.hasEnded.Store(true)
+	s.calls.close()
+	defer s.calls.end()
 	conn := s.tx.Conn().PgConn()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
@@ -165,7 +170,11 @@ func (s *shared) Commit(ctx context.Context) error {
 }
 
 func (s *shared) Rollback(ctx context.Context) error {
-	if s.hasEnded.Load() {
+	if s.calls.hasEnded() {
+		return nil
+	}
+	if isInUse := s.calls.close(); isInUse {
+		s.Revoke()
 		return nil
 	}
 	defer s.release()
@@ -177,7 +186,7 @@ func (s *shared) Rollback(ctx context.Context) error {
 }
 
 func (s *shared) release() {
-	s.hasEnded.Store(true)
+	s.calls.end()
 	if s.pooled != nil {
 		s.pooled.Release()
 		return

@@ -6,6 +6,7 @@ import (
 	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -87,7 +88,7 @@ func (d *driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables
 	case tables.MySQL:
 		// A deadlock rolls the transaction back. If the application ignored that error, each further statement would
 		// commit by itself. Without autocommit, they begin a transaction that lacks the mark and will be rolled back.
-		p.setup = []string{"SET @tallymq_autocommit = @@autocommit, autocommit = 0"}
+		p.setup = []string{"SET @tallymq_database = DATABASE(), @tallymq_autocommit = @@autocommit, autocommit = 0"}
 		p.reset = "SET autocommit = @tallymq_autocommit"
 	case tables.SQLite:
 		p.setup = []string{lockSQLite}
@@ -98,6 +99,8 @@ func (d *driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables
 		return nil, nil, err
 	}
 	tx := &guarded{tx: t.tx, guard: guard}
+	tx.revoked, tx.revoke = context.WithCancel(context.Background())
+	t.guard = guard
 	tx.unwrap = sync.OnceValue(func() *sql.Tx { return forwarder{tx}.open(t.lifetime) })
 	return shared{t, tx, d}, tx, nil
 }
@@ -176,6 +179,7 @@ type transaction struct {
 	writer   chan struct{}
 	isSQLite bool
 	ended    atomic.Bool
+	guard    *tables.Guard // nil in a transaction of the client's own
 	// restoreLimit is set if the pool's limit has been raised for this transaction.
 	restoreLimit func()
 }
@@ -198,7 +202,8 @@ func (t *transaction) end(ctx context.Context, finish func() error) error {
 	done := make(chan error, 1)
 	go func() {
 		err := finish()
-		isClean := err == nil
+		isElsewhere := t.guard != nil && t.guard.HasChangedDatabase.Load() // as after a panic
+		isClean := err == nil && !isElsewhere
 		if isClean && t.reset != "" {
 			_, resetErr := t.conn.ExecContext(ctx, t.reset)
 			isClean = resetErr == nil
@@ -239,7 +244,7 @@ type shared struct {
 	driver      *driver
 }
 
-func (s shared) Reclaim() {
+func (s shared) Reclaim(ctx context.Context) error {
 	// Tx.Commit would close open rows too, but the client's statements come first.
 	if closeRows := s.application.closeRows.Load(); closeRows != nil {
 		(*closeRows)()
@@ -247,10 +252,29 @@ func (s shared) Reclaim() {
 	if s.application.hasPrepared.Load() {
 		s.application.keepOpen()
 	}
+	if !s.guard.HasChangedDatabase.Load() {
+		return nil
+	}
+	if err := s.restoreDatabase(ctx); err != nil {
+		return fmt.Errorf("tallymq: nothing was committed, because USE could not be undone: %w", err)
+	}
+	s.guard.HasChangedDatabase.Store(false)
+	return nil
 }
 
-// Revoke has nothing to do, because a *sql.Tx is safe for concurrent use.
-func (s shared) Revoke() {}
+// restoreDatabase undoes MySQL's USE, which would hide the client's tables from the rest of this transaction and from
+// the connection's later transactions.
+func (s shared) restoreDatabase(ctx context.Context) error {
+	var name string
+	if err := s.tx.QueryRowContext(ctx, "SELECT @tallymq_database").Scan(&name); err != nil {
+		return err
+	}
+	_, err := s.tx.ExecContext(ctx, "USE `"+strings.ReplaceAll(name, "`", "``")+"`")
+	return err
+}
+
+// Revoke ends a running statement, because a *sql.Tx would wait for it and keep its locks.
+func (s shared) Revoke() { s.application.revoke() }
 
 func (s shared) LeavePool(ctx context.Context) error {
 	s.driver.resize(1)

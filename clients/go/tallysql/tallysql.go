@@ -75,6 +75,31 @@ type guarded struct {
 	// hasPrepared is set once the application has a statement that runs unseen. PrepareContext cannot forward all
 	// statements, because the pool's own transactions would refuse to bind them.
 	hasPrepared atomic.Bool
+	// revoked ends when the client no longer waits for the application's function.
+	revoked context.Context
+	revoke  context.CancelFunc
+}
+
+// revocable replaces a statement's context that can never end, such as context.Background(). SQLite is left out,
+// because its driver would then start a goroutine for each row.
+func (g *guarded) revocable(ctx context.Context) context.Context {
+	if ctx.Done() != nil || g.guard.Dialect == tables.SQLite {
+		return ctx
+	}
+	return withValues{Context: g.revoked, values: ctx}
+}
+
+// withValues is a context that also has the values of another.
+type withValues struct {
+	context.Context
+	values context.Context
+}
+
+func (c withValues) Value(key any) any {
+	if value := c.values.Value(key); value != nil {
+		return value
+	}
+	return c.Context.Value(key)
 }
 
 // GORM recognizes a transaction by the next three methods, and would otherwise run some statements on the pool.
@@ -123,7 +148,7 @@ func (g *guarded) ExecContext(ctx context.Context, query string, args ...any) (s
 	if err := g.admit(query); err != nil {
 		return nil, err
 	}
-	result, err := g.tx.ExecContext(ctx, query, args...)
+	result, err := g.tx.ExecContext(g.revocable(ctx), query, args...)
 	return result, g.guard.NoteResult(ctx, err)
 }
 
@@ -152,7 +177,7 @@ func (g *guarded) QueryContext(ctx context.Context, query string, args ...any) (
 	if err := g.admit(query); err != nil {
 		return nil, err
 	}
-	rows, err := g.tx.QueryContext(ctx, query, args...)
+	rows, err := g.tx.QueryContext(g.revocable(ctx), query, args...)
 	return g.track(ctx, rows, err)
 }
 
@@ -169,7 +194,7 @@ func (g *guarded) track(ctx context.Context, rows *sql.Rows, err error) (*sql.Ro
 
 func (g *guarded) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	g.keepOpen()
-	row := g.tx.QueryRowContext(g.guard.Context(ctx, query), query, args...)
+	row := g.tx.QueryRowContext(g.guard.Context(g.revocable(ctx), query), query, args...)
 	if g.guard.NoteResult(ctx, row.Err()) == nil {
 		g.noteRows(func() { _ = row.Scan() }) // Only Scan closes a Row.
 	}

@@ -96,7 +96,7 @@ func (s forwardedStmt) ExecContext(ctx context.Context, values []sqldriver.Named
 	if err := s.to.admit(s.query); err != nil {
 		return nil, err
 	}
-	result, err := s.stmt.ExecContext(ctx, arguments(values)...)
+	result, err := s.stmt.ExecContext(s.to.revocable(ctx), arguments(values)...)
 	return result, s.to.guard.NoteResult(ctx, err)
 }
 
@@ -104,7 +104,7 @@ func (s forwardedStmt) QueryContext(ctx context.Context, values []sqldriver.Name
 	if err := s.to.admit(s.query); err != nil {
 		return nil, err
 	}
-	rows, err := s.stmt.QueryContext(ctx, arguments(values)...)
+	rows, err := s.stmt.QueryContext(s.to.revocable(ctx), arguments(values)...)
 	return forwardRows(s.to.track(ctx, rows, err))
 }
 

@@ -63,6 +63,8 @@ type Guard struct {
 	Savepoints Savepoints
 	// MayHaveAutocommitted is set if SQLite has rolled back while statements could run unseen.
 	MayHaveAutocommitted atomic.Bool
+	// HasChangedDatabase is set by MySQL's USE, until the driver has changed back.
+	HasChangedDatabase atomic.Bool
 
 	mu      sync.Mutex
 	refusal error
@@ -121,6 +123,9 @@ func (g *Guard) Admit(script string) error {
 		words := wordsOf(head)
 		if g.Dialect == MySQL && opaque.MatchString(words) {
 			g.Savepoints.noteOpaqueStatement()
+		}
+		if g.Dialect == MySQL && strings.HasPrefix(words, "USE ") {
+			g.HasChangedDatabase.Store(true)
 		}
 		// MySQL's compound statements have branches that may never run.
 		isCertain := g.Dialect != MySQL || isFlat || i == 0 || i == len(heads)-1

@@ -46,8 +46,8 @@ type Transaction interface {
 type SharedTransaction interface {
 	Transaction
 	// Reclaim readies the transaction for the client's statements, after the function has returned.
-	Reclaim()
-	// Revoke makes Rollback safe although the function is still running.
+	Reclaim(ctx context.Context) error
+	// Revoke interrupts the statement of a function that is still running, and makes Rollback safe.
 	Revoke()
 	// LeavePool lets the pool open another connection in place of the transaction's, while the function is running. It
 	// fails if the database refuses that connection. database/sql may then give the same error to its waiters.
