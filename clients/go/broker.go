@@ -97,6 +97,8 @@ type broker struct {
 	route   *pb.RouteReply // what the entry answered
 	watch   watch
 	trouble trouble
+	// leaderlessSince is zero while the latest route names a leader of any shard.
+	leaderlessSince time.Time
 }
 
 func newBroker(client *Client) *broker {
@@ -200,6 +202,11 @@ func (b *broker) learn(reply *pb.RouteReply, entry string) {
 	}
 	b.entry, b.epoch = entry, reply.Epoch
 	b.route = reply
+	if slices.ContainsFunc(reply.Shards, func(shard *pb.RouteShard) bool { return shard.Leader != "" }) {
+		b.leaderlessSince = time.Time{}
+	} else if b.leaderlessSince.IsZero() {
+		b.leaderlessSince = time.Now()
+	}
 	b.spreadMs.Store(reply.SpreadMs)
 	for _, shard := range reply.Shards {
 		// A lower term is stale, unless the leader that it would replace is gone.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"tallymq.example/tallymq/internal/tables"
+	"tallymq.example/tallymq/internal/tracing"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -86,7 +87,7 @@ func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{
 	for {
 		reply, err := stream.Recv()
 		if err != nil {
-			return err
+			return c.renewToken(callCtx, err)
 		}
 		check := reply.GetCheck()
 		if check == nil {
@@ -162,6 +163,11 @@ func (c *Client) askApplication(ctx context.Context, check *pb.Check, id ID, rec
 		return Undecided
 	}
 	message, err := c.messageOf(check.Topic, record)
+	ctx, span := c.config.Tracer.Start(ctx, tracing.Check, tracing.Subject{
+		Topic: message.Topic, Headers: message.Headers, Attempt: int(check.Attempt), BodyBytes: len(message.Body),
+	})
+	span.SetID(id)
+	defer func() { span.End(err) }()
 	if err == nil {
 		err = recovered(func() (err error) {
 			decision, err = c.config.Check(ctx, &HalfMessage{message, id, time.UnixMilli(check.PreparedTimeMs), int(check.Attempt)})
@@ -169,7 +175,7 @@ func (c *Client) askApplication(ctx context.Context, check *pb.Check, id ID, rec
 		})
 	}
 	if err != nil {
-		c.log.Warn("tallymq: Config.Check failed, and will be asked again", "id", id, "error", err)
+		c.log.WarnContext(ctx, "tallymq: Config.Check failed, and will be asked again", "id", id, "error", err)
 		return Undecided
 	}
 	return decision

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"tallymq.example/tallymq/internal/tables"
+	"tallymq.example/tallymq/internal/tracing"
 )
 
 // Config configures a client. Only Nodes is required.
@@ -25,17 +26,31 @@ type Config struct {
 	Service string
 	// Cluster, if set, makes nodes of any other cluster refuse the client. By default the first reply sets it.
 	Cluster string
+	// Topics are declared as by DeclareTopic, but in the background, so that the program starts while the broker is
+	// down. Publishes and consumers of such a topic wait for its declaration, and return its error.
+	Topics map[string]TopicOptions
 
-	// TLS enables TLS. For mutual TLS with renewed certificates, set its GetClientCertificate.
+	// TLS enables TLS.
 	TLS *tls.Config
+	// CertFile and KeyFile are the PEM files of the client's certificate, and also enable TLS. They are read for each
+	// new connection. While they are unreadable or do not match, the last certificate is used.
+	CertFile, KeyFile string
 	// Token returns the access key or token. It is called for each call and stream, so it should cache its result.
-	// Without TLS, a token is sent only to loopback addresses.
+	// After a rejection it is called again, and the request is repeated if the token has changed. Without TLS, a token
+	// is sent only to loopback addresses.
 	Token func(context.Context) (string, error)
+	// TokenFile is a file to read the token from instead: at most once a second, and at once after a rejection. While
+	// the file is missing or empty, its last token is used.
+	TokenFile string
 
 	// Timeout is how long the client retries a request, and how long running handlers get after a shutdown has begun.
 	// The default is 30 s, and the maximum 10 minutes. A call that is queued behind a stuck frame can take about twice
 	// as long, plus 6 s; its context can end it sooner.
 	Timeout time.Duration
+	// CircuitBreaker keeps transactions from draining the database's pool while the broker is known to be down. One
+	// publish then waits for the broker, and the others fail at once with ErrUnavailable. A Publish that was already on
+	// its way gets ErrOutcomeUnknown. A leader election fails no call.
+	CircuitBreaker bool
 	// BufferBytes limits the messages that wait to be stored. Further callers block. The default is 64 MiB, and the
 	// minimum 8 MiB.
 	BufferBytes int64
@@ -52,8 +67,10 @@ type Config struct {
 	// the broker's setting.
 	CheckAfter time.Duration
 
+	// Tracer makes OpenTelemetry spans, and passes traces on. Set it to the result of tallyotel.New.
+	Tracer tracing.Tracer
 	// InjectTrace adds the context's trace to the headers of each message that is sent, and ExtractTrace puts the
-	// trace of a delivery into its handler's context. Both fit OpenTelemetry's propagation.MapCarrier.
+	// trace of a delivery into its handler's context. They make no spans, and a Tracer needs neither.
 	InjectTrace  func(ctx context.Context, headers map[string]string)
 	ExtractTrace func(ctx context.Context, headers map[string]string) context.Context
 	// Logger receives what the client cannot return as an error. The default is slog.Default().
@@ -67,6 +84,10 @@ type Client struct {
 	broker   *broker
 	producer *producer
 	codec    codec
+	breaker  circuitBreaker
+
+	tokenFile    *tokenFile // nil without Config.TokenFile
+	declarations map[string]*declaration
 
 	// These end in turn: stopping when Close begins, accepting when the consumers have stopped, and alive when the
 	// client no longer talks to the broker.
@@ -82,6 +103,7 @@ type Client struct {
 	database      atomic.Pointer[database]
 	startSessions sync.Once
 	turns         *turns
+	parts         sync.Map // a set of healthReporter
 	warnedCallers sync.Map // the application's lines that have had a warning
 	logged        sync.Map // when each recurring problem was last logged
 }
@@ -91,25 +113,38 @@ type Client struct {
 func NewClient(config Config) (*Client, error) {
 	config.Timeout = cmp.Or(config.Timeout, 30*time.Second)
 	config.BufferBytes = cmp.Or(config.BufferBytes, 64<<20)
+	config.Tracer = cmp.Or(config.Tracer, tracing.Off)
 	if err := config.validate(); err != nil {
 		return nil, fmt.Errorf("tallymq: invalid configuration: %w", err)
 	}
 	c := &Client{config: config, log: cmp.Or(config.Logger, slog.Default()), turns: newTurns()}
+	if err := errors.Join(c.useTokenFile(), c.useCertificateFiles()); err != nil {
+		return nil, fmt.Errorf("tallymq: invalid configuration: %w", err)
+	}
+	c.breaker = circuitBreaker{isEnabled: config.CircuitBreaker, openFor: 2 * config.Timeout}
 	c.alive, c.kill = context.WithCancel(context.Background())
 	c.accepting, c.refuse = context.WithCancel(c.alive)
 	c.stopping, c.stop = context.WithCancel(c.accepting)
 	c.broker = newBroker(c)
 	c.producer = newProducer(c)
 	c.tasks.Go(c.broker.monitor)
+	c.declareTopics()
 	return c, nil
 }
 
 func (config Config) validate() error {
+	for name, options := range config.Topics {
+		if _, err := options.request(name); err != nil {
+			return err
+		}
+	}
+	hasToken := config.Token != nil || config.TokenFile != ""
+	hasTLS := config.TLS != nil || config.CertFile != ""
 	for _, address := range config.Nodes {
 		if _, port, err := net.SplitHostPort(address); err != nil || port == "" {
 			return fmt.Errorf("the node %q is not of the form host:port", address)
 		}
-		if config.Token != nil && config.TLS == nil && !isLoopback(address) {
+		if hasToken && !hasTLS && !isLoopback(address) {
 			return fmt.Errorf("a token is sent only over TLS or loopback, not to %s", address)
 		}
 	}
@@ -118,6 +153,10 @@ func (config Config) validate() error {
 		return errors.New("no node is given in Nodes")
 	case config.Service != "" && !isName(config.Service):
 		return fmt.Errorf("the service %q is not a legal name", config.Service)
+	case config.Token != nil && config.TokenFile != "":
+		return errors.New("the Token and the TokenFile exclude each other")
+	case (config.CertFile == "") != (config.KeyFile == ""):
+		return errors.New("the CertFile and the KeyFile must be set together")
 	case config.Timeout < 0 || config.Timeout > 10*time.Minute:
 		return errors.New("the Timeout must be positive, and at most 10 minutes")
 	case config.BufferBytes < 8<<20:
@@ -229,12 +268,7 @@ func (c *Client) Publish(ctx context.Context, message Message) (ID, error) {
 }
 
 func (c *Client) publish(ctx context.Context, message Message, request *requestKey) (ID, error) {
-	encoded, err := c.accept(ctx, message)
-	if err != nil {
-		return ID{}, err
-	}
-	encoded.request = request
-	it, err := c.producer.send(ctx, publishing, encoded)
+	it, err := c.send(ctx, publishing, message, request)
 	if err != nil {
 		return ID{}, err
 	}
@@ -251,27 +285,42 @@ func (c *Client) Prepare(ctx context.Context, message Message) (*Half, error) {
 		return nil, errors.New("tallymq: Prepare needs Config.Service and Config.Check")
 	}
 	c.answerChecks()
-	encoded, err := c.accept(ctx, message)
-	if err != nil {
-		return nil, err
-	}
-	it, err := c.producer.send(ctx, preparing, encoded.stamped(tables.NoDatabase))
+	it, err := c.send(ctx, preparing, message, nil)
 	if err != nil {
 		return nil, err
 	}
 	return &Half{c.producer, it.id, it.handle}, nil
 }
 
-// accept validates and encodes a message, unless the client is closed.
-func (c *Client) accept(ctx context.Context, message Message) (outgoing, error) {
+// send publishes or prepares a message outside a database transaction, unless the client is closed.
+func (c *Client) send(ctx context.Context, kind kind, message Message, request *requestKey) (it *item, err error) {
 	if c.accepting.Err() != nil {
-		return outgoing{}, ErrClosed
+		return nil, ErrClosed
 	}
+	operation := tracing.Send
+	var stamp tables.Stamp
+	if kind == preparing {
+		operation = tracing.Prepare
+		stamp = tables.NoDatabase
+	}
+	ctx, span := c.startProducing(ctx, operation, &message)
+	defer func() { span.End(err) }()
 	record, err := c.newRecord(ctx, &message)
 	if err != nil {
-		return outgoing{}, err
+		return nil, err
 	}
-	return encode(&message, record), nil
+	addTrace(record, span.Headers())
+	encoded := encode(&message, record).stamped(stamp)
+	encoded.request = request
+	err = c.breaker.run(ctx, func(ctx context.Context) (err error) {
+		it, err = c.producer.send(ctx, kind, encoded)
+		return err
+	})
+	if err == nil {
+		span.SetID(it.id)
+		span.SetQueue(int(it.queue))
+	}
+	return it, err
 }
 
 // Half is a prepared message. Its first decision wins, and repeating that decision is harmless.
@@ -285,10 +334,18 @@ type Half struct {
 func (h *Half) ID() ID { return h.id }
 
 // Commit makes the message visible, and waits until the broker has stored that decision.
-func (h *Half) Commit(ctx context.Context) error { return h.producer.decide(ctx, h, true) }
+func (h *Half) Commit(ctx context.Context) error { return h.decide(ctx, tracing.Commit) }
 
 // Rollback discards the message, and waits until the broker has stored that decision.
-func (h *Half) Rollback(ctx context.Context) error { return h.producer.decide(ctx, h, false) }
+func (h *Half) Rollback(ctx context.Context) error { return h.decide(ctx, tracing.Rollback) }
+
+func (h *Half) decide(ctx context.Context, operation tracing.Operation) error {
+	ctx, span := h.producer.client.config.Tracer.Start(ctx, operation, tracing.Subject{})
+	span.SetID(h.id)
+	err := h.producer.decide(ctx, h, operation == tracing.Commit)
+	span.End(err)
+	return err
+}
 
 // Abandon leaves the decision to Config.Check. Until a half message is decided or abandoned, this client answers its
 // checks with Undecided.
@@ -326,6 +383,16 @@ func backoff(retries int, limit time.Duration) time.Duration {
 
 func jitter(pause time.Duration) time.Duration {
 	return pause*3/4 + rand.N(pause/2+1)
+}
+
+// isClosed reports whether a channel that carries no values has been closed.
+func isClosed(done chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
 }
 
 // signal wakes the goroutine that receives from a channel of capacity 1.

@@ -7,8 +7,10 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"tallymq.example/tallymq/internal/tracing"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -43,6 +45,10 @@ type work struct {
 	batch    *pb.Delivery
 	size     int
 	reporter *reporter
+	status   atomic.Pointer[workStatus]
+	// ctx has the trace of the latest attempt, and span is nil between attempts. Only the worker uses them.
+	ctx  context.Context
+	span tracing.Span
 	// consumer.mu guards these.
 	extended time.Time
 	isLost   bool
@@ -52,13 +58,14 @@ type work struct {
 //
 // It leases one message of a key at a time, so the broker alone keeps the keys in order.
 type consumer struct {
-	client  *Client
-	topic   string
-	options HandlerOptions
-	handle  func(context.Context, *Delivery) error
-	id      uint64
-	log     *slog.Logger
-	gate    *gate // nil without a store
+	client   *Client
+	topic    string
+	options  HandlerOptions
+	handle   func(context.Context, *Delivery) error
+	id       uint64
+	log      *slog.Logger
+	gate     *gate // nil without a store
+	watchdog *watchdog
 
 	deadLetters minuteCounter
 
@@ -71,7 +78,9 @@ type consumer struct {
 	held         map[leased]*work
 	waiting      []*work
 	waitingBytes int
-	running      int
+	active       map[*work]struct{} // the messages that have a worker
+	hasJoined    bool
+	refusedAt    time.Time // when a subscription was last refused
 	lastStart    time.Time // when a worker last took a message
 	// duration is a moving average of the handler's run time.
 	duration time.Duration
@@ -90,30 +99,47 @@ func (c *Client) Consume(ctx context.Context, topic string, options HandlerOptio
 	if err != nil {
 		return err
 	}
-	handle := handler
-	if options.Timeout > 0 {
-		watchdog := newWatchdog(options)
-		handle = func(ctx context.Context, m *Delivery) error {
-			return watchdog.call(ctx, func(ctx context.Context) error { return handler(ctx, m) })
+	watchdog := newWatchdog(options)
+	handle := func(ctx context.Context, m *Delivery) error {
+		m.work.noteCall()
+		m.work = nil
+		if options.Timeout == 0 {
+			return handler(ctx, m)
 		}
+		return watchdog.call(ctx, func(ctx context.Context) error { return handler(ctx, m) })
 	}
-	return c.runConsumers(ctx, func(ctx context.Context) error { return c.consume(ctx, topic, options, nil, handle) })
+	return c.runConsumers(ctx, func(ctx context.Context) error { return c.consume(ctx, topic, options, nil, watchdog, handle) })
 }
 
 // join finds a consumer's topic and stores its retry policy. It waits out an outage, until ctx ends.
 func (c *Client) join(ctx context.Context, topic string, options HandlerOptions) error {
-	for {
-		_, err := c.broker.topic(ctx, topic)
-		if err == nil {
-			err = c.putRetryPolicy(ctx, topic, options.Group, options.Retry)
-		}
-		if !errors.Is(err, ErrUnavailable) || !sleep(ctx, retryPauseMax) {
+	return outlastOutage(ctx, func() error {
+		if err := c.awaitDeclaration(ctx, topic); err != nil {
 			return err
 		}
-	}
+		if _, err := c.broker.topic(ctx, topic); err != nil {
+			return err
+		}
+		return c.putRetryPolicy(ctx, topic, options.Group, options.Retry)
+	})
 }
 
-func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, gate *gate, handle func(context.Context, *Delivery) error) error {
+func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, gate *gate, watchdog *watchdog, handle func(context.Context, *Delivery) error) error {
+	stopping, stop := context.WithCancel(ctx)
+	defer stop()
+	handling, stopHandling := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopHandling()
+	defer context.AfterFunc(c.alive, stopHandling)()
+	reporting, stopReporting := context.WithCancel(c.alive)
+	defer stopReporting()
+	k := &consumer{
+		client: c, topic: topic, options: options, handle: handle, gate: gate, id: rand.Uint64() | 1,
+		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
+		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
+		streams: map[*subscription]struct{}{}, active: map[*work]struct{}{}, watchdog: watchdog,
+	}
+	c.parts.Store(k, nil)
+	defer c.parts.Delete(k)
 	err := c.join(ctx, topic, options)
 	if ctx.Err() != nil {
 		return nil
@@ -121,18 +147,9 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 	if err != nil {
 		return err
 	}
-	stopping, stop := context.WithCancel(ctx)
-	defer stop()
-	handling, stopHandling := context.WithCancel(context.WithoutCancel(ctx))
-	defer stopHandling()
-	defer context.AfterFunc(c.alive, stopHandling)()
-	reporting, stopReporting := context.WithCancel(c.alive)
-	k := &consumer{
-		client: c, topic: topic, options: options, handle: handle, gate: gate, id: rand.Uint64() | 1,
-		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
-		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
-		streams: map[*subscription]struct{}{},
-	}
+	k.mu.Lock()
+	k.hasJoined = true
+	k.mu.Unlock()
 
 	var failure error
 	hasWorked := false
@@ -146,6 +163,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 			failure = err
 			stop()
 		default:
+			k.refusedAt = time.Now()
 			k.logRarely(slog.LevelError, "tallymq: the subscription was refused, and will be tried again", err)
 		}
 	})
@@ -172,11 +190,11 @@ func (k *consumer) logRarely(level slog.Level, message string, err error) {
 
 // dispatch starts the waiting messages for which there are workers. The caller holds k.mu.
 func (k *consumer) dispatch() {
-	for len(k.waiting) > 0 && k.running < k.options.Workers && k.stopping.Err() == nil {
+	for len(k.waiting) > 0 && len(k.active) < k.options.Workers && k.stopping.Err() == nil {
 		w := k.waiting[0]
 		k.waiting[0], k.waiting = nil, k.waiting[1:]
 		k.waitingBytes -= w.size
-		k.running++
+		k.active[w] = struct{}{}
 		k.lastStart = time.Now()
 		k.workers.Go(func() { k.process(w) })
 	}
@@ -190,7 +208,7 @@ func (k *consumer) dispatch() {
 // isStalled reports whether all workers have been busy for a lease, so that other consumers should get the waiting
 // messages. The caller holds k.mu.
 func (k *consumer) isStalled() bool {
-	return k.running == k.options.Workers && time.Since(k.lastStart) > k.options.Lease
+	return len(k.active) == k.options.Workers && time.Since(k.lastStart) > k.options.Lease
 }
 
 // giveBackWaiting gives back the messages that no worker has taken. The caller holds k.mu.
@@ -205,6 +223,7 @@ func (k *consumer) giveBackWaiting() {
 // process handles a message and reports the outcome.
 func (k *consumer) process(w *work) {
 	began := time.Now()
+	w.ctx = k.handling
 	err := errGoexit
 	unlock := func() {}
 	defer func() {
@@ -215,6 +234,8 @@ func (k *consumer) process(w *work) {
 		if isDead {
 			k.logDeadLetter(w, err)
 		}
+		w.endProcessing(err)
+		w.status.Store(nil)
 		if w.batch.Suspect {
 			// If the next suspect killed the process before this outcome is stored, both would use an attempt.
 			w.reporter.flush(k.handling)
@@ -222,7 +243,7 @@ func (k *consumer) process(w *work) {
 		unlock()
 		k.mu.Lock()
 		defer k.mu.Unlock()
-		k.running--
+		delete(k.active, w)
 		if elapsed := time.Since(began); k.duration == 0 {
 			k.duration = elapsed
 		} else {
@@ -243,6 +264,8 @@ func (k *consumer) process(w *work) {
 		}
 		unlock()
 		unlock = func() {}
+		w.endProcessing(result)
+		w.status.Store(&workStatus{outage: result})
 		k.logRarely(slog.LevelWarn, "tallymq: messages wait, without using attempts", result)
 		sleep(k.stopping, backoff(retries+3, outagePauseMax))
 	}
@@ -262,20 +285,22 @@ func (k *consumer) takeTurn(isSuspect bool) func() {
 // attempt calls the handler once, unless the message must be given back.
 func (k *consumer) attempt(w *work) error {
 	if k.gate != nil {
-		if !k.gate.enter(k.stopping) {
+		if !k.gate.enter(k.stopping, k.topic) {
 			return errGiveBack
 		}
-		defer k.gate.leave()
+		defer k.gate.leave(k.topic)
 	}
 	if err := k.confirmLease(w); err != nil {
 		return err
 	}
 	m, err := k.client.deliveryOf(w.batch, int(w.offset-w.batch.FirstOffset), k.options.Group)
+	m.work = w
+	k.startProcessing(w, m)
 	if err != nil {
 		err = Reject(err)
 	} else {
 		err = recovered(func() error {
-			ctx, cancel := context.WithCancel(k.handling)
+			ctx, cancel := context.WithCancel(w.ctx)
 			defer cancel()
 			defer time.AfterFunc(k.options.Lease, func() {
 				k.logRarely(slog.LevelWarn, "tallymq: a handler may be stuck", fmt.Errorf("it has run for over %v on message "+
@@ -284,6 +309,7 @@ func (k *consumer) attempt(w *work) error {
 			}).Stop()
 			if extract := k.client.config.ExtractTrace; extract != nil {
 				ctx = extract(ctx, m.Headers)
+				w.ctx = context.WithoutCancel(ctx)
 			}
 			return k.handle(ctx, m)
 		})
@@ -292,16 +318,16 @@ func (k *consumer) attempt(w *work) error {
 	switch {
 	case err == nil || errors.As(err, &waits):
 	case errors.Is(err, errPartlyApplied): // Not even a shutdown may give this message back.
-		k.log.Warn("tallymq: a message was partly applied", "id", m.ID, "error", err)
+		k.log.WarnContext(w.ctx, "tallymq: a message was partly applied", "id", m.ID, "error", err)
 	case k.handling.Err() != nil && errors.Is(err, errAbandoned):
-		k.log.Warn("tallymq: the shutdown no longer waits for a handler", "id", m.ID, "error", err)
+		k.log.WarnContext(w.ctx, "tallymq: the shutdown no longer waits for a handler", "id", m.ID, "error", err)
 		return errGiveBack
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
 	case isBrokerOutage(err):
 		return &outage{cause: err}
 	default:
-		k.log.Warn("tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)
+		k.log.WarnContext(w.ctx, "tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)
 	}
 	return err
 }

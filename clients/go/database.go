@@ -64,7 +64,7 @@ type database struct {
 
 // own runs work in a transaction of the client's own, and commits it.
 func (db *database) own(ctx context.Context, work func(context.Context, tables.Conn) error) error {
-	ctx, cancel := context.WithTimeout(ctx, db.client.config.Timeout)
+	ctx, cancel := context.WithTimeout(db.client.config.Tracer.Suppress(ctx), db.client.config.Timeout)
 	defer cancel()
 	tx, err := db.beginOwn(ctx)
 	if err != nil {

@@ -47,5 +47,5 @@ func (k *consumer) logDeadLetter(w *work, err error) {
 		return
 	}
 	id := idOfRecord(w.batch, int(w.offset-w.batch.FirstOffset))
-	log.Error("tallymq: a message becomes a dead letter", "id", id, "attempt", w.batch.Attempt, "error", err)
+	log.ErrorContext(w.ctx, "tallymq: a message becomes a dead letter", "id", id, "attempt", w.batch.Attempt, "error", err)
 }

@@ -33,6 +33,7 @@ type Delivery struct {
 	// checks it. Without one, keep the highest token of each key, and ignore deliveries with a lower one.
 	FencingToken uint64
 
+	work   *work // nil in the copy that a handler gets
 	batch  *pb.Delivery
 	number int
 	group  string

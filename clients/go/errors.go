@@ -51,6 +51,8 @@ type Error struct {
 
 	definite, retryable bool
 	retryAfter          time.Duration
+	// hasNewToken is set if the broker has rejected a token that has since been replaced.
+	hasNewToken bool
 }
 
 // Error returns the name, the message and the hint.

@@ -148,6 +148,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	if err != nil {
 		return err
 	}
+	m.work.noteCall()
 	err = in.watchdog.call(ctx, func(ctx context.Context) error {
 		deadlocks.noteCall(holder)
 		return t.call(out, func(tx Tx, out *Out) error { return in.handler(ctx, tx, own, out) })
@@ -295,6 +296,7 @@ func (in *inbox[Tx]) skip(ctx context.Context, t *transaction[Tx], m *Delivery, 
 			return err
 		}
 	}
+	m.work.span.SetOutcome("Duplicate")
 	return nil
 }
 

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"strings"
 	"time"
 
 	"google.golang.org/grpc"
@@ -243,7 +242,7 @@ func (b *broker) dial(ctx context.Context, at target) (context.Context, *grpc.Cl
 		if err != nil {
 			return nil, nil, notSent("Config.Token failed: %v", err)
 		}
-		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+strings.TrimSpace(token))
+		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", bearer(token))
 	}
 	return ctx, conn, nil
 }
@@ -257,11 +256,16 @@ func (b *broker) invoke(ctx context.Context, at target, method string, request, 
 
 // call is invoke without a time limit of its own.
 func (b *broker) call(ctx context.Context, at target, method string, request, reply any) error {
-	ctx, conn, err := b.dial(ctx, at)
-	if err != nil {
-		return err
+	for renewals := 0; ; renewals++ {
+		callCtx, conn, err := b.dial(ctx, at)
+		if err != nil {
+			return err
+		}
+		err = b.client.renewToken(callCtx, conn.Invoke(callCtx, method, request, reply))
+		if err == nil || !statusError(err).hasNewToken || renewals == renewalsMax {
+			return err
+		}
 	}
-	return conn.Invoke(ctx, method, request, reply)
 }
 
 func (b *broker) close() {

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"tallymq.example/tallymq/internal/tables"
+	"tallymq.example/tallymq/internal/tracing"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -34,7 +35,8 @@ type Out struct {
 
 	mu       sync.Mutex
 	messages []outgoing
-	counts   map[[2]string]int // the handler's messages so far, by topic and tag
+	traces   []map[string]string // the trace headers of each message
+	counts   map[[2]string]int   // the handler's messages so far, by topic and tag
 	ids      []ID
 	err      error
 	isClosed bool
@@ -46,14 +48,14 @@ func (o *Out) Publish(message Message) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.client == nil {
-		o.client = &Client{log: slog.Default(), broker: &broker{started: time.UnixMilli(0)}}
+		o.client = &Client{config: Config{Tracer: tracing.Off}, log: slog.Default(), broker: &broker{started: time.UnixMilli(0)}}
 		o.savepoints = &tables.Savepoints{}
 	}
 	if o.isClosed {
 		o.client.log.Error(errOutClosed.Error(), "topic", message.Topic)
 		return errOutClosed
 	}
-	record, err := o.client.newRecord(o.ctx, &message)
+	record, trace, err := o.client.createRecord(o.ctx, &message)
 	if err != nil {
 		o.err = err
 		return err
@@ -66,6 +68,7 @@ func (o *Out) Publish(message Message) error {
 		return o.err
 	}
 	o.messages = append(o.messages, encode(&message, record))
+	o.traces = append(o.traces, trace)
 	o.savepoints.NoteMessage()
 	return nil
 }

@@ -50,7 +50,7 @@ func (b *broker) keepServing(ctx context.Context, at target, serve serveFunc, re
 	const pauseMax = 5 * time.Second
 	for retries := 0; ; retries++ {
 		began := time.Now()
-		if err := serve(ctx, at); err != nil && ctx.Err() == nil {
+		if err := serveAcrossRenewals(ctx, at, serve); err != nil && ctx.Err() == nil {
 			b.streamFailed(at)
 			report(statusError(err))
 		}
@@ -66,6 +66,22 @@ func (b *broker) keepServing(ctx context.Context, at target, serve serveFunc, re
 		b.await(ctx, rand.N(2*b.spread()+1), func(v *view) bool { return v.leads(at) })
 		if ctx.Err() != nil {
 			return
+		}
+	}
+}
+
+// serveAcrossRenewals runs serve again at once if its stream has ended only because the token was replaced.
+func serveAcrossRenewals(ctx context.Context, at target, serve serveFunc) error {
+	// A token that has lasted this long was accepted at first.
+	const acceptedAfter = time.Second
+	for renewals := 0; ; renewals++ {
+		began := time.Now()
+		err := serve(ctx, at)
+		if time.Since(began) > acceptedAfter {
+			renewals = 0
+		}
+		if err == nil || ctx.Err() != nil || !statusError(err).hasNewToken || renewals == renewalsMax {
+			return err
 		}
 	}
 }

@@ -152,6 +152,9 @@ func (p *producer) pauseIfStale(ctx context.Context, err error, retries int, dea
 
 // place chooses an item's queue, and returns the shard of that queue.
 func (p *producer) place(ctx context.Context, it *item) (uint32, error) {
+	if err := p.client.awaitDeclaration(ctx, it.topic); err != nil {
+		return 0, err
+	}
 	route, err := p.broker.topic(ctx, it.topic)
 	if err != nil {
 		return 0, err

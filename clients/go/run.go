@@ -15,6 +15,23 @@ import (
 // stopGrace is how long Run waits for rollbacks and the last outcomes, after the handlers' time is up.
 const stopGrace = 15 * time.Second
 
+// runState says how far Run has come.
+type runState int
+
+const (
+	notStarted runState = iota
+	awaitingDatabase
+	running
+	stopped
+	failed
+)
+
+func (s *Store[Tx]) setState(state runState) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.state = state
+}
+
 // Handle registers the handler of a topic, for Run to run. Like http.Handle, it panics on a mistake in the program:
 // invalid options, a second handler for a topic and group, or a call after Run.
 func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler[Tx]) {
@@ -24,7 +41,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 	if err != nil {
 		panic(err)
 	}
-	if s.hasStarted {
+	if s.state != notStarted {
 		panic("tallymq: Handle was called after Run")
 	}
 	place := tables.Inbox{Group: options.Group, Topic: topic}
@@ -48,15 +65,17 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 // if it cannot start for another reason, such as a wrong dialect, or a missing table, topic or grant. A user or a
 // database may yet be created, so Run logs that error and waits.
 func (s *Store[Tx]) Run(ctx context.Context) error {
-	s.mu.Lock()
-	s.hasStarted = true
-	s.mu.Unlock()
+	s.setState(awaitingDatabase)
 	err := s.client.runConsumers(ctx, func(ctx context.Context) error {
 		return callOrAbandon(ctx, s.client.config.Timeout+stopGrace, func() error { return s.run(ctx) })
 	})
+	s.setState(stopped)
 	if errors.Is(err, errAbandoned) {
 		s.client.log.Warn("tallymq: the shutdown no longer waits for the database; unfinished messages will be delivered again")
 		return nil
+	}
+	if err != nil && !errors.Is(err, ErrClosed) {
+		s.setState(failed)
 	}
 	return err
 }
@@ -67,32 +86,38 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 	}
 	if len(s.handlers) > 0 {
 		s.warnOfSmallPool()
-		detecting, stop := context.WithCancel(s.client.alive) // Running handlers outlast ctx.
+		detecting, stop := context.WithCancel(s.client.config.Tracer.Suppress(s.client.alive)) // Running handlers outlast ctx.
 		defer stop()
 		go s.deadlocks.run(detecting)
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	for _, in := range s.handlers {
-		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.gate, in.handle) })
+		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.gate, in.watchdog, in.handle) })
 		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
 		if in.options.KeepInbox > 0 {
 			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options.KeepInbox); return nil })
 		}
 	}
+	s.setState(running)
 	<-ctx.Done()
 	return group.Wait()
 }
 
-// warnOfSmallPool warns in advance, because the detector does not see every deadlock.
+// warnOfSmallPool warns if the workers cannot all run, or can fill the pool. The detector does not see every deadlock.
 func (s *Store[Tx]) warnOfSmallPool() {
-	if s.client.config.ReserveConnection || s.db.dialect == tables.SQLite { // SQLite runs one handler at a time.
+	if s.db.dialect == tables.SQLite { // SQLite runs one handler at a time.
 		return
 	}
 	workers := 0
 	for _, in := range s.handlers {
 		workers += in.options.Workers
 	}
-	if size := s.driver.PoolSize(); size > 1 && workers >= size {
+	switch size := s.driver.PoolSize(); {
+	case size == 0 || workers < max(size, 2):
+	case size == 1 || s.client.config.ReserveConnection:
+		s.client.log.Warn("tallymq: the pool is too small for all workers to run at once, so topics take turns; give it "+
+			"more connections than there are workers", "workers", workers, "connections", size)
+	default:
 		s.client.log.Warn("tallymq: handlers can take all connections of the pool, so a read through the pool can stall "+
 			"them"+reserveAdvice, "workers", workers, "connections", size)
 	}

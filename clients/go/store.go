@@ -24,9 +24,9 @@ type Store[Tx any] struct {
 	gate      *gate
 	deadlocks *deadlockDetector
 
-	mu         sync.Mutex
-	handlers   []*inbox[Tx]
-	hasStarted bool
+	mu       sync.Mutex
+	handlers []*inbox[Tx]
+	state    runState
 }
 
 // NewStore is for the packages tallypgx and tallysql. Applications call their New instead.
@@ -42,10 +42,12 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 		return nil, errors.New("tallymq: the client has a store already; another database needs a client of its own, " +
 			"with another Config.Service")
 	}
-	gate := &gate{poolSize: driver.PoolSize}
+	gate := newGate(driver.PoolSize)
 	gate.isReserving.Store(client.config.ReserveConnection)
 	deadlocks := &deadlockDetector{client: client, gate: gate, pool: driver, holders: map[*holder]struct{}{}}
-	return &Store[Tx]{client: client, driver: driver, db: db, gate: gate, deadlocks: deadlocks}, nil
+	s := &Store[Tx]{client: client, driver: driver, db: db, gate: gate, deadlocks: deadlocks}
+	client.parts.Store(s, nil)
+	return s, nil
 }
 
 // Migrate creates the client's tables, if any are missing. It needs no broker, and any number of processes may call
@@ -133,7 +135,7 @@ func (s *Store[Tx]) Enqueue(ctx context.Context, tx Tx, messages ...Message) err
 	}
 	rows := make([]tables.OutboxRow, len(messages))
 	for i, message := range messages {
-		record, err := s.client.newRecord(ctx, &message)
+		record, _, err := s.client.createRecord(ctx, &message)
 		if err != nil {
 			return err
 		}
@@ -258,7 +260,14 @@ func (t *transaction[Tx]) prepare(ctx context.Context, key string, out *Out) err
 	for i, message := range out.messages {
 		out.messages[i] = message.stamped(stamp)
 	}
-	half, ids, err := t.db.client.producer.prepareAll(ctx, out.messages)
+	var half *Half
+	var ids []ID
+	span := out.startPreparing(ctx)
+	err = t.db.client.breaker.run(ctx, func(ctx context.Context) (err error) {
+		half, ids, err = t.db.client.producer.prepareAll(ctx, out.messages)
+		return err
+	})
+	span.End(err)
 	if errors.Is(err, ErrOutcomeUnknown) {
 		// Whether or not the half messages are stored, they will never have a marker.
 		cause := cmp.Or(ctx.Err(), errors.New(err.Error()))

@@ -17,41 +17,65 @@ type produceStream struct {
 	// broken is closed when the stream has ended, for the reason in err.
 	broken chan struct{}
 	err    *Error
+	cancel context.CancelFunc
+	// callCtx has the stream's token. It is set before the first reply.
+	callCtx context.Context
+	// users counts the round trips on the stream. producer.mu guards it.
+	users int
 
 	mu          sync.Mutex
 	correlation uint64
 	waiting     map[uint64]chan *pb.ProduceReply
 }
 
-// streamTo returns the stream to a target, and opens one if necessary.
+// streamTo returns the stream to a target, and opens one if necessary. The caller must release it.
 func (p *producer) streamTo(at target) *produceStream {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s := p.streams[at]; s != nil {
+		s.users++
 		return s
 	}
+	ctx, cancel := context.WithCancel(p.client.alive)
 	s := &produceStream{
 		requests: make(chan *pb.ProduceRequest), broken: make(chan struct{}),
-		waiting: map[uint64]chan *pb.ProduceReply{},
+		waiting: map[uint64]chan *pb.ProduceReply{}, cancel: cancel, users: 1,
 	}
 	p.streams[at] = s
 	go func() {
-		s.err = statusError(s.serve(p.client.alive, p.broker, at))
-		p.mu.Lock()
-		delete(p.streams, at)
-		p.mu.Unlock()
+		s.err = statusError(s.serve(ctx, p.broker, at))
+		p.retire(at, s)
 		close(s.broken)
 	}()
 	return s
 }
 
+// retire makes the next frame for a target open a new stream.
+func (p *producer) retire(at target, s *produceStream) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.streams[at] == s {
+		delete(p.streams, at)
+	}
+}
+
+// release ends a round trip. A retired stream stays open until its last one, so that no reply is lost.
+func (p *producer) release(at target, s *produceStream) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s.users--
+	if s.users == 0 && p.streams[at] != s {
+		s.cancel()
+	}
+}
+
 func (s *produceStream) serve(ctx context.Context, broker *broker, at target) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	defer s.cancel()
 	callCtx, conn, err := broker.dial(ctx, at)
 	if err != nil {
 		return err
 	}
+	s.callCtx = callCtx
 	stream, err := pb.NewMessagingClient(conn).Produce(callCtx)
 	if err != nil {
 		return err
@@ -71,7 +95,7 @@ func (s *produceStream) serve(ctx context.Context, broker *broker, at target) er
 	for {
 		reply, err := stream.Recv()
 		if err != nil {
-			return err
+			return broker.client.renewToken(callCtx, err)
 		}
 		s.mu.Lock()
 		if waiter := s.waiting[reply.Correlation]; waiter != nil {
@@ -93,6 +117,7 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 		return nil, notSent("The frame waited behind others until its time was up.")
 	}
 	s, replied := p.streamTo(at), make(chan *pb.ProduceReply, 1)
+	defer p.release(at, s)
 	s.mu.Lock()
 	s.correlation++
 	request := &pb.ProduceRequest{Correlation: s.correlation, Request: frame.Request}
@@ -115,10 +140,10 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 		case unsent <- request:
 			unsent = nil
 		case reply := <-replied:
-			return reply, nil
+			return p.screen(at, s, reply)
 		case <-s.broken:
 			if len(replied) > 0 {
-				return <-replied, nil
+				return p.screen(at, s, <-replied)
 			}
 			// A node that ends a stream for one of these reasons has first answered every frame that it has read.
 			failure := *s.err
@@ -138,17 +163,30 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 	}
 }
 
+// screen returns a reply, unless that rejects the token. A stream keeps its first token, so it is then retired.
+func (p *producer) screen(at target, s *produceStream, reply *pb.ProduceReply) (*pb.ProduceReply, *Error) {
+	refusal := reply.GetRefusal()
+	if refusal == nil || !refusalError(refusal).rejectsToken() {
+		return reply, nil
+	}
+	rejection := p.client.renewToken(s.callCtx, refusalError(refusal))
+	p.retire(at, s)
+	return nil, statusError(rejection)
+}
+
 // exchange sends a frame until the leader takes it or refuses it for good, or until ctx ends. Every attempt has the
 // same identity and the same bytes, so the broker stores the frame once. The error is ErrOutcomeUnknown unless every
 // attempt certainly had no effect.
 func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, error) {
 	mayBeStored := false
+	rejections := 0
 	for retries := 0; ; retries++ {
 		current := p.broker.view.Load()
 		reply, problem := p.roundTrip(ctx, shard, frame)
 		if refusal := reply.GetRefusal(); refusal != nil {
 			problem = refusalError(refusal)
 			p.broker.setClock(refusal.TimeMs, true)
+			p.client.breaker.noteRefusal(problem)
 		}
 		if problem == nil {
 			return reply, nil
@@ -158,8 +196,12 @@ func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.Produce
 		if problem.retryable && problem.retryAfter == 0 {
 			p.broker.requestFailed(current.leaders[shard])
 		}
-		// A token that has expired ends its stream, and the next stream gets a new token.
-		mayRetry := problem.retryable || problem.Name == "UNAUTHENTICATED" && retries == 0
+		mayRetry := problem.retryable
+		if problem.rejectsToken() {
+			// The next stream fetches the token again. After a change of leader, the frame may meet another old stream.
+			rejections++
+			mayRetry = rejections <= renewalsMax && (rejections == 1 || problem.hasNewToken)
+		}
 		pause := max(problem.retryAfter, p.broker.retryPause(retries))
 		deadline, _ := ctx.Deadline()
 		switch {

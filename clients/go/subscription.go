@@ -83,7 +83,7 @@ func (k *consumer) subscribe(ctx context.Context, at target) error {
 			if errors.Is(statusError(err), ErrUnknownTopic) {
 				k.forgetHeld()
 			}
-			return err
+			return k.client.renewToken(callCtx, err)
 		}
 	}
 }

@@ -137,11 +137,19 @@ func (b *broker) review() bool {
 	if b.watch.address != "" {
 		b.probeNodes()
 	}
-	return b.watch.isMissed()
+	// A node that knows no leader may be cut off from the others.
+	return b.watch.isMissed() || b.isLeaderlessFor(patience+b.spread())
+}
+
+// isLeaderlessFor reports whether no route has named any leader for so long. The caller holds b.mu.
+func (b *broker) isLeaderlessFor(limit time.Duration) bool {
+	return !b.leaderlessSince.IsZero() && time.Since(b.leaderlessSince) >= limit
 }
 
 func (b *broker) poll(ctx context.Context) {
+	began := time.Now()
 	reply, entry, err := b.ask(ctx, 1, nil)
+	b.client.breaker.notePoll(began, err)
 	b.mu.Lock()
 	if b.problem = err; err == nil {
 		b.learn(reply, entry)
@@ -229,6 +237,7 @@ func (b *broker) readRoutes(ctx context.Context, address string, reply *pb.Route
 			return err
 		}
 		silence.Reset(limit())
+		b.client.breaker.notePoll(time.Now(), nil)
 		b.mu.Lock()
 		if ctx.Err() == nil {
 			b.problem = nil

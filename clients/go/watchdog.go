@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 )
 
@@ -25,6 +26,8 @@ var (
 type watchdog struct {
 	timeout time.Duration
 	calls   chan struct{}
+	// abandoned counts those of the calls for which no worker waits.
+	abandoned atomic.Int64
 }
 
 func newWatchdog(options HandlerOptions) *watchdog {
@@ -43,15 +46,27 @@ func (d *watchdog) call(ctx context.Context, handler func(context.Context) error
 		ctx, cancel = context.WithTimeoutCause(ctx, d.timeout, errTimeout)
 		defer cancel()
 	}
+	returned := make(chan struct{})
 	err := callOrAbandon(ctx, returnGrace, func() error {
+		defer close(returned)
 		defer func() { <-d.calls }()
 		return recovered(func() error { return handler(ctx) })
 	})
+	if errors.Is(err, errAbandoned) {
+		d.abandoned.Add(1)
+		go func() {
+			<-returned
+			d.abandoned.Add(-1)
+		}()
+	}
 	if context.Cause(ctx) == errTimeout {
 		return errors.Join(errTimeout, err)
 	}
 	return err
 }
+
+// isExhausted reports whether abandoned calls keep every worker from calling the handler.
+func (d *watchdog) isExhausted() bool { return d.abandoned.Load() >= int64(cap(d.calls)) }
 
 // callOrAbandon returns the result of a call, or errAbandoned if the call outlasts ctx by the grace period.
 func callOrAbandon(ctx context.Context, grace time.Duration, call func() error) error {

@@ -17,8 +17,10 @@ func TestAbandonedCallsAreLimited(t *testing.T) {
 			equal(t, errors.Is(watchdog.call(t.Context(), hang), errAbandoned), true)
 		}
 		equal(t, errors.Is(watchdog.call(t.Context(), hang), errTooManyCalls), true)
+		equal(t, watchdog.isExhausted(), true)
 		close(release)
 		synctest.Wait()
+		equal(t, watchdog.isExhausted(), false)
 		equal(t, watchdog.call(t.Context(), hang), nil)
 	})
 }
