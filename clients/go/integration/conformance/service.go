@@ -1,0 +1,146 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"sync"
+
+	"tallymq.example/tallymq"
+)
+
+// service hides the differences between the drivers. Without a database, it has only its settings and its client.
+type service[Tx any] struct {
+	settings   command
+	client     *tallymq.Client
+	store      *tallymq.Store[Tx]
+	exec       func(ctx context.Context, tx Tx, statement string) error
+	execInPool func(ctx context.Context, statement string) error
+	// transactPlainly runs a transaction without the library, for the relay.
+	transactPlainly func(ctx context.Context, work func(Tx) error) error
+}
+
+// run serves until the command "stop".
+func (s service[Tx]) run() {
+	var running sync.WaitGroup
+	s.startConsumers(&running)
+	emit(event{Event: "started"})
+	cancels := map[string]context.CancelFunc{}
+	for next := <-control; next.Command != "stop"; next = <-control {
+		ctx := requestContext(next.Traceparent)
+		switch next.Command {
+		case "begin":
+			ctx, cancels[next.ID] = context.WithCancel(ctx)
+			go func() { emitEnd(next.ID, s.transact(ctx, next.ID)) }()
+		case "cancel":
+			cancels[next.ID]()
+		case "send":
+			go func() { emitEnd(next.ID, errorOf(s.client.Publish(ctx, messageOf(next)))) }()
+		case "read":
+			go func() { emitEnd(next.ID, s.execInPool(ctx, "SELECT 1")) }()
+		case "health":
+			emitHealth(s.client.Health())
+		}
+	}
+	check(s.client.Close(context.Background()))
+	running.Wait()
+}
+
+func (s service[Tx]) startConsumers(running *sync.WaitGroup) {
+	ctx := context.Background()
+	options := handlerOptions(s.settings)
+	for _, topic := range []string{s.settings.Topic, s.settings.OtherTopic} {
+		switch {
+		case topic == "":
+		case s.store == nil:
+			running.Go(func() { log.Print("Consume returned ", s.client.Consume(ctx, topic, options, s.consume)) })
+		default:
+			s.store.Handle(topic, options, s.handle)
+		}
+	}
+	if s.store != nil {
+		running.Go(func() { log.Print("Run returned ", s.store.Run(ctx)) })
+	}
+}
+
+func (s service[Tx]) transact(ctx context.Context, id string) error {
+	ready := event{Event: "ready", ID: id}
+	if s.settings.Mode == "relay" {
+		return s.transactPlainly(ctx, func(tx Tx) error {
+			return s.obey(ctx, ready, tx, func(m tallymq.Message) error { return s.store.Enqueue(ctx, tx, m) })
+		})
+	}
+	return s.store.Transact(ctx, func(tx Tx, out *tallymq.Out) error { return s.obey(ctx, ready, tx, out.Publish) })
+}
+
+func emitEnd(id string, err error) {
+	switch {
+	case err == nil:
+		emit(event{Event: "ended", ID: id, Outcome: "committed"})
+	case errors.Is(err, tallymq.ErrOutcomeUnknown), errors.Is(err, tallymq.ErrTxEnded):
+		emit(event{Event: "ended", ID: id, Outcome: "unknown", Error: err.Error()})
+	default:
+		emit(event{Event: "ended", ID: id, Outcome: "failed", Error: err.Error()})
+	}
+}
+
+func (s service[Tx]) consume(ctx context.Context, m *tallymq.Delivery) error {
+	var none Tx
+	return s.handle(ctx, none, m, nil)
+}
+
+func (s service[Tx]) handle(ctx context.Context, tx Tx, m *tallymq.Delivery, out *tallymq.Out) error {
+	if s.settings.HandlerTimeoutMs != 0 {
+		ctx = context.WithoutCancel(ctx)
+	}
+	handling := event{
+		Event: "handling", ID: fmt.Sprint("h", handlerCalls.Add(1)), Attempt: m.Attempt, TraceID: traceID(ctx),
+		payload: payloadOf(m, s.settings.Payload),
+	}
+	return s.obey(ctx, handling, tx, out.Publish)
+}
+
+// obey runs a transaction's commands, until one of them ends it.
+func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, publish func(tallymq.Message) error) error {
+	queue := make(chan command, 64)
+	queues.Store(first.ID, queue)
+	defer queues.Delete(first.ID)
+	emit(first)
+	var cancelled <-chan struct{}
+	if first.Event == "ready" { // A handler has no event with which to report its end.
+		cancelled = ctx.Done()
+	}
+	lastError := errors.New("the application failed")
+	for {
+		var next command
+		select {
+		case next = <-queue:
+		case <-cancelled:
+			return ctx.Err()
+		}
+		var err error
+		switch next.Command {
+		case "sql":
+			err = s.exec(ctx, tx, next.SQL)
+		case "pool_sql":
+			err = s.execInPool(ctx, next.SQL)
+		case "publish":
+			err = publish(messageOf(next))
+		case "return":
+			return nil
+		case "throw":
+			return lastError
+		case "reject":
+			return tallymq.Reject(lastError)
+		case "fatal":
+			panic(lastError)
+		}
+		ready := event{Event: "ready", ID: first.ID}
+		if err != nil {
+			lastError = err
+			ready.Error = err.Error()
+		}
+		emit(ready)
+	}
+}

@@ -1,0 +1,136 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"database/sql"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/XSAM/otelsql"
+	_ "github.com/go-sql-driver/mysql"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	_ "github.com/jackc/pgx/v5/stdlib"
+
+	"tallymq.example/tallymq"
+	"tallymq.example/tallymq/tallyotel"
+	"tallymq.example/tallymq/tallypgx"
+	"tallymq.example/tallymq/tallysql"
+)
+
+func configOf(settings command) tallymq.Config {
+	config := tallymq.Config{
+		Nodes:             strings.Split(settings.Node, ","),
+		Service:           settings.Service,
+		Topics:            map[string]tallymq.TopicOptions{},
+		TokenFile:         settings.TokenFile,
+		Timeout:           milliseconds(settings.TimeoutMs),
+		CircuitBreaker:    settings.CircuitBreaker,
+		ReserveConnection: true,
+		CheckAfter:        milliseconds(settings.CheckAfterMs),
+		Logger:            slog.New(logEmitter{}),
+	}
+	for _, name := range settings.Topics {
+		config.Topics[name] = tallymq.TopicOptions{OrderedByKey: true, Queues: 2}
+	}
+	if files := settings.TLS; files != nil {
+		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
+		config.TLS.RootCAs.AppendCertsFromPEM(must(os.ReadFile(files.CA)))
+		config.CertFile = files.Certificate
+		config.KeyFile = files.Key
+	}
+	if settings.Tracing {
+		config.Tracer = tallyotel.New(provider)
+	}
+	return config
+}
+
+func handlerOptions(settings command) tallymq.HandlerOptions {
+	options := tallymq.HandlerOptions{
+		Name:    "obey",
+		Workers: settings.Workers,
+		Lease:   milliseconds(settings.LeaseMs),
+		Timeout: milliseconds(settings.HandlerTimeoutMs),
+		Retry:   tallymq.RetryPolicy{Attempts: settings.MaxAttempts},
+	}
+	if settings.EveryOption {
+		options.KeepInbox = time.Hour
+	}
+	return options
+}
+
+func runService(settings command) {
+	client := must(tallymq.NewClient(configOf(settings)))
+	at := settings.Database
+	if at == nil {
+		service[any]{settings: settings, client: client}.run()
+		return
+	}
+	url := fmt.Sprintf("postgresql://%s@%s:%d/%s?sslmode=disable", at.User, at.Host, at.Port, at.Name)
+	switch {
+	case *usesPgx:
+		runWithPgx(settings, client, url)
+	case at.Kind == "mysql":
+		source := fmt.Sprintf("%s@tcp(%s:%d)/%s", at.User, at.Host, at.Port, at.Name)
+		runWithSQL(settings, client, open(settings, "mysql", source), tallysql.MySQL)
+	default:
+		runWithSQL(settings, client, open(settings, "pgx", url), tallysql.PostgreSQL)
+	}
+}
+
+func runWithPgx(settings command, client *tallymq.Client, url string) {
+	config := must(pgxpool.ParseConfig(url))
+	config.MaxConns = int32(settings.PoolSize)
+	if settings.Tracing {
+		config.ConnConfig.Tracer = queryTracer{}
+	}
+	pool := must(pgxpool.NewWithConfig(context.Background(), config))
+	defer pool.Close()
+	service[pgx.Tx]{
+		settings:   settings,
+		client:     client,
+		store:      must(tallypgx.New(client, pool)),
+		exec:       func(ctx context.Context, tx pgx.Tx, text string) error { return errorOf(tx.Exec(ctx, text)) },
+		execInPool: func(ctx context.Context, text string) error { return errorOf(pool.Exec(ctx, text)) },
+		transactPlainly: func(ctx context.Context, work func(pgx.Tx) error) error {
+			return pgx.BeginFunc(ctx, pool, work)
+		},
+	}.run()
+}
+
+func open(settings command, driver, source string) *sql.DB {
+	if settings.Tracing {
+		return must(otelsql.Open(driver, source, otelsql.WithTracerProvider(provider)))
+	}
+	return must(sql.Open(driver, source))
+}
+
+func runWithSQL(settings command, client *tallymq.Client, db *sql.DB, dialect tallysql.Dialect) {
+	defer db.Close()
+	db.SetMaxOpenConns(settings.PoolSize)
+	service[tallysql.Tx]{
+		settings: settings,
+		client:   client,
+		store:    must(tallysql.New(client, db, dialect)),
+		exec: func(ctx context.Context, tx tallysql.Tx, text string) error {
+			return errorOf(tx.ExecContext(ctx, text))
+		},
+		execInPool: func(ctx context.Context, text string) error { return errorOf(db.ExecContext(ctx, text)) },
+		transactPlainly: func(ctx context.Context, work func(tallysql.Tx) error) error {
+			tx, err := db.BeginTx(ctx, nil)
+			if err != nil {
+				return err
+			}
+			defer tx.Rollback()
+			if err := work(tx); err != nil {
+				return err
+			}
+			return tx.Commit()
+		},
+	}.run()
+}
