@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -25,6 +26,9 @@ const (
 	// renewalsMax limits the rejections in a row that a new token excuses. Config.Token may make one on every call.
 	renewalsMax = 3
 )
+
+// printedKey matches the access key in the saved output of `tallymq user create`, as a table or as JSON.
+var printedKey = regexp.MustCompile(`(?m)(?:^Access key:|"access_key":) *"?([\w-]+:\w+)`)
 
 // tokenFile caches the content of Config.TokenFile.
 type tokenFile struct {
@@ -84,6 +88,9 @@ func readToken(path string) (string, error) {
 	decoded := transform.NewReader(file, unicode.BOMOverride(transform.Nop))
 	content, err := io.ReadAll(io.LimitReader(decoded, tokenFileBytesMax+1))
 	token := strings.TrimSpace(string(content))
+	if printed := printedKey.FindAllStringSubmatch(token, 2); len(printed) == 1 {
+		token = printed[0][1]
+	}
 	switch {
 	case err != nil:
 		return "", err

@@ -16,8 +16,11 @@ func clientWithTokenFile(t *testing.T, content string) (*Client, error) {
 	return c, c.useTokenFile()
 }
 
-func TestTokenFileIsReadAsEditorsWriteIt(t *testing.T) {
-	for _, content := range []string{"a:b", " a:b\r\n", "\ufeffa:b\n", "\xff\xfea\x00:\x00b\x00\n\x00"} {
+func TestTokenFileIsReadAsPeopleSaveIt(t *testing.T) {
+	for _, content := range []string{
+		"a:b", " a:b\r\n", "\ufeffa:b\n", "\xff\xfea\x00:\x00b\x00\n\x00",
+		"User: bank\r\nAccess key:  a:b\r\n", `{"name": "bank", "access_key": "a:b"}`,
+	} {
 		c, err := clientWithTokenFile(t, content)
 		equal(t, err, nil)
 		equal(t, c.tokenFile.token, "a:b")
