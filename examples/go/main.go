@@ -43,7 +43,9 @@ func run(ctx context.Context, args []string) error {
 	client, err := tallymq.NewClient(tallymq.Config{
 		Nodes:             []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
 		Service:           "bank",
+		Topics:            map[string]tallymq.TopicOptions{"transfers": {OrderedByKey: true}},
 		ReserveConnection: true,
+		CircuitBreaker:    true,
 	})
 	if err != nil {
 		return err
@@ -54,9 +56,6 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if err := store.Migrate(ctx); err != nil {
-		return err
-	}
-	if err := client.DeclareTopic(ctx, "transfers", tallymq.TopicOptions{OrderedByKey: true}); err != nil {
 		return err
 	}
 

@@ -47,6 +47,10 @@ def test_users_depend_on_no_driver_or_orm_of_the_tests():
     assert "pgx" not in go(GO_LIBRARY, "list", "-deps", ".", "./tallysql")
 
 
+def test_only_tallyotel_links_opentelemetry():
+    assert "opentelemetry" not in go(GO_LIBRARY, "list", "-deps", ".", "./tallysql", "./tallypgx", "./tallytest")
+
+
 def by_path(_folder):
     return str(GO_LIBRARY), {}
 
