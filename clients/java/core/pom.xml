@@ -27,6 +27,13 @@
       <version>2.0.17</version>
       <optional>true</optional>
     </dependency>
+    <!-- Keeps the library's own queries out of the traces, if the application has it. -->
+    <dependency>
+      <groupId>io.opentelemetry</groupId>
+      <artifactId>opentelemetry-api</artifactId>
+      <version>1.49.0</version>
+      <optional>true</optional>
+    </dependency>
     <!-- The others are relocated into the jar, so applications do not inherit them. -->
     <dependency>
       <groupId>io.grpc</groupId>

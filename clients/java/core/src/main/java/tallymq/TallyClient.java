@@ -103,8 +103,8 @@ public final class TallyClient implements Tally, AutoCloseable {
      * @throws TallyException if the topic, a table or a grant is missing, or the group has a handler of the topic
      */
     public void listen(Subscription subscription, Handler handler) {
-        var handling = new Listener.InTransaction((delivery, work) -> transactions.run(work), handler);
-        engine.listen(new Listener(subscription.options(service), handling, List.of()));
+        var handling = new Listener.InTransaction((trace, work) -> transactions.run(work), handler);
+        engine.listen(new Listener(subscription.options(service), handling));
     }
 
     /**
@@ -112,7 +112,7 @@ public final class TallyClient implements Tally, AutoCloseable {
      * inbox row, so it gets each message at least once.
      */
     public void listenWithoutTransaction(Subscription subscription, PlainHandler handler) {
-        engine.listen(new Listener(subscription.options(service), new Listener.Plain(handler), List.of()));
+        engine.listen(new Listener(subscription.options(service), new Listener.Plain(handler)));
     }
 
     /** Gives back unhandled messages, waits for running handlers, and sends the last decisions. The pool stays open. */
@@ -164,7 +164,7 @@ public final class TallyClient implements Tally, AutoCloseable {
         private final DataSource pool;
         private final List<Settings.Topic> topics = new ArrayList<>();
         private List<String> nodes = List.of("127.0.0.1:7070");
-        private Settings.@Nullable Tls tls;
+        private @Nullable Supplier<Settings.Tls> tls;
         private @Nullable Supplier<String> token;
         private Duration timeout = Duration.ofSeconds(15);
         private Duration checkAfter = Duration.ofSeconds(6);
@@ -191,7 +191,7 @@ public final class TallyClient implements Tally, AutoCloseable {
 
         /** Turns TLS on. A null selects no client certificate, or the JVM's trusted authorities. */
         public Builder tls(@Nullable KeyManagerFactory keys, @Nullable TrustManagerFactory trust) {
-            tls = new Settings.Tls(keys, trust);
+            tls = () -> new Settings.Tls(keys, trust);
             return this;
         }
 

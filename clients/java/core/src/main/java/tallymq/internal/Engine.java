@@ -1,21 +1,26 @@
 package tallymq.internal;
 
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.List;
-import java.util.Map;
+import java.util.Objects;
 import java.util.concurrent.ExecutorService;
 import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.broker.Declarations;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
 import tallymq.internal.common.Transaction;
+import tallymq.internal.common.Upkeep;
 import tallymq.internal.receiving.Receiver;
+import tallymq.internal.sending.PlainSender;
 import tallymq.internal.sending.Sender;
 import tallymq.internal.tables.Database;
 import tallymq.internal.tables.RelayTable;
@@ -27,7 +32,8 @@ public final class Engine implements AutoCloseable {
     private final Settings settings;
     private final Broker broker;
     private final Problems problems = new Problems();
-    private final Sender sender;
+    private final @Nullable Sender sender;
+    private final Upkeep probe = new Upkeep("probe", 1, problems);
     private final Receiver receiver;
     private final ExecutorService lateStart = Threads.daemons("start", 1);
     private volatile boolean acceptsMessages = true;
@@ -41,6 +47,15 @@ public final class Engine implements AutoCloseable {
         if (settings.relay()) {
             database.update(sql -> new RelayTable(sql).require());
         }
+        return connect(settings, database);
+    }
+
+    /** Starts a client that only sends and listens without transactions. */
+    public static Engine startWithoutDatabase(Settings settings) {
+        return connect(settings, null);
+    }
+
+    private static Engine connect(Settings settings, @Nullable Database database) {
         var broker = new Broker(settings.cluster());
         try {
             return new Engine(settings, database, broker);
@@ -50,15 +65,22 @@ public final class Engine implements AutoCloseable {
         }
     }
 
-    private Engine(Settings settings, Database database, Broker broker) {
+    private Engine(Settings settings, @Nullable Database database, Broker broker) {
         this.settings = settings;
         this.broker = broker;
         if (settings.startup().failFast()) {
             declareTopics();
         }
-        sender = new Sender(settings, database, broker, problems);
+        if (database == null) {
+            sender = null;
+            // There is no stream of checks that would show an outage.
+            probe.monitor("Reaching the broker", Duration.ofSeconds(5), new Declarations(broker)::verifyAccess);
+        } else {
+            sender = new Sender(settings, database, broker, problems);
+        }
         receiver = new Receiver(settings, database, broker, problems);
         if (!settings.startup().failFast()) {
+            problems.awaitBroker("Starting");
             lateStart.execute(this::keepDeclaringTopics);
         }
     }
@@ -66,7 +88,7 @@ public final class Engine implements AutoCloseable {
     public void publish(Transaction transaction, List<Encoded> messages) {
         requireOpen();
         try {
-            sender.publish(transaction, messages);
+            Objects.requireNonNull(sender).publish(transaction, messages);
         } catch (SQLException error) {
             throw SqlErrors.explain(error);
         }
@@ -75,7 +97,7 @@ public final class Engine implements AutoCloseable {
     /** Sends a message without a transaction. */
     public void send(Encoded message) {
         requireOpen();
-        sender.send(message);
+        new PlainSender(broker).send(message);
     }
 
     public synchronized void listen(Listener listener) {
@@ -89,9 +111,8 @@ public final class Engine implements AutoCloseable {
         receiver.stop();
     }
 
-    /** Returns what currently fails, by activity. */
-    public Map<String, String> problems() {
-        return problems.current();
+    public Health health() {
+        return receiver.health();
     }
 
     @Override
@@ -103,9 +124,12 @@ public final class Engine implements AutoCloseable {
         boolean wasInterrupted = Thread.interrupted();
         Deadline deadline = Deadline.after(settings.shutdownTimeout());
         lateStart.shutdownNow();
+        probe.stop();
         receiver.stop(); // The last handlers may still publish.
         acceptsMessages = false;
-        sender.close(deadline);
+        if (sender != null) {
+            sender.close(deadline);
+        }
         broker.close();
         if (wasInterrupted) {
             Thread.currentThread().interrupt();

@@ -4,8 +4,9 @@ import java.util.Map;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnClass;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
 import org.springframework.context.annotation.Bean;
+import tallymq.internal.common.Health;
 
-/** The health indicator {@code tallymq}, which is down while a background activity fails. */
+/** The indicator {@code tallymq} is down while anything fails, and {@code tallymqLiveness} only if a restart helps. */
 final class HealthIndicators {
     private HealthIndicators() {}
 
@@ -15,9 +16,19 @@ final class HealthIndicators {
         @Bean
         org.springframework.boot.actuate.health.HealthIndicator tallymqHealthIndicator(TallyRuntime runtime) {
             return () -> {
-                Map<String, String> problems = runtime.problems();
+                Map<String, String> problems = runtime.health().problems();
                 return org.springframework.boot.actuate.health.Health.status(problems.isEmpty() ? "UP" : "DOWN")
                         .withDetails(problems)
+                        .build();
+            };
+        }
+
+        @Bean
+        org.springframework.boot.actuate.health.HealthIndicator tallymqLivenessHealthIndicator(TallyRuntime runtime) {
+            return () -> {
+                Health health = runtime.health();
+                return org.springframework.boot.actuate.health.Health.status(health.isLive() ? "UP" : "DOWN")
+                        .withDetails(livenessDetails(health))
                         .build();
             };
         }
@@ -29,11 +40,32 @@ final class HealthIndicators {
         @Bean
         org.springframework.boot.health.contributor.HealthIndicator tallymqHealthIndicator(TallyRuntime runtime) {
             return () -> {
-                Map<String, String> problems = runtime.problems();
+                Map<String, String> problems = runtime.health().problems();
                 return org.springframework.boot.health.contributor.Health.status(problems.isEmpty() ? "UP" : "DOWN")
                         .withDetails(problems)
                         .build();
             };
         }
+
+        @Bean
+        org.springframework.boot.health.contributor.HealthIndicator tallymqLivenessHealthIndicator(
+                TallyRuntime runtime) {
+            return () -> {
+                Health health = runtime.health();
+                return org.springframework.boot.health.contributor.Health.status(health.isLive() ? "UP" : "DOWN")
+                        .withDetails(livenessDetails(health))
+                        .build();
+            };
+        }
+    }
+
+    private static Map<String, ?> livenessDetails(Health health) {
+        if (health.oldestHandler().isEmpty()) {
+            return Map.of();
+        }
+        Health.Handler oldest = health.oldestHandler().get();
+        long runningMs = oldest.age().toMillis();
+        return Map.of(
+                "oldestHandler", Map.of("topic", oldest.topic(), "group", oldest.group(), "runningMs", runningMs));
     }
 }

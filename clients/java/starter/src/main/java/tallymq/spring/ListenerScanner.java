@@ -13,6 +13,7 @@ import java.util.Set;
 import java.util.stream.Stream;
 import org.springframework.aop.support.AopUtils;
 import org.springframework.beans.factory.annotation.BeanFactoryAnnotationUtils;
+import org.springframework.boot.convert.DurationStyle;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.core.GenericTypeResolver;
 import org.springframework.core.annotation.AnnotatedElementUtils;
@@ -76,6 +77,10 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         ReflectionUtils.makeAccessible(invocable);
         TransactionDefinition definition = TransactionDefinition.withDefaults();
         if (annotation.transactional()) {
+            require(
+                    properties.mode() != TallyProperties.Mode.NO_DATABASE,
+                    method,
+                    "needs a database to take effect once. With tallymq.mode=no-database, set transactional = false");
             definition = definition(type, method);
             Tries.watch(bean, type, method);
         }
@@ -131,8 +136,7 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         String group = annotation.group().isEmpty() ? service : resolve(annotation.group());
         int concurrency = annotation.concurrency() == 0 ? defaults.concurrency() : annotation.concurrency();
         int maxAttempts = annotation.maxAttempts() == 0 ? defaults.maxAttempts() : annotation.maxAttempts();
-        // Spring gets a second to cancel a running statement, before the library closes the connection.
-        Duration timeout = Duration.ofSeconds(definition.getTimeout() < 0 ? 0 : definition.getTimeout() + 1L);
+        Duration timeout = timeout(annotation, definition);
         var retries = new Listener.Retries(maxAttempts, defaults.minBackoff(), defaults.maxBackoff());
         return new Listener.Options(
                 resolve(annotation.topic()),
@@ -142,6 +146,20 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
                 defaults.lease(),
                 timeout,
                 retries);
+    }
+
+    private Duration timeout(TallyListener annotation, TransactionDefinition definition) {
+        String own = resolve(annotation.timeout()).strip();
+        if (!own.isEmpty()) {
+            // Spring would read milliseconds, while @Transactional has seconds.
+            Require.that(!own.matches("[1-9]\\d*"), "a listener's timeout needs a unit, as in " + own + "s");
+            return DurationStyle.detectAndParse(own);
+        }
+        if (definition.getTimeout() >= 0) {
+            // Spring gets a second to cancel a running statement, before the library closes the connection.
+            return Duration.ofSeconds(definition.getTimeout() + 1L);
+        }
+        return properties.listener().timeout();
     }
 
     private String resolve(String text) {

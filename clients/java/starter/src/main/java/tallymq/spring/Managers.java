@@ -43,6 +43,7 @@ final class Managers {
         if (name == null && context.getBeanProvider(TransactionManager.class).getIfUnique() == null) {
             throw new TallyException("TallyMQ needs one transaction manager, but found " + List.of(names)
                     + ". Configure a data source, or choose one with tallymq.transaction-manager. "
+                    + "A service without a database sets tallymq.mode=no-database. "
                     + "A test can set tallymq.mode=test.");
         }
         String chosen = name != null

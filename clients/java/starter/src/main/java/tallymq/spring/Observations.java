@@ -7,9 +7,12 @@ import io.micrometer.observation.transport.SenderContext;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.function.Consumer;
+import org.jspecify.annotations.Nullable;
 import tallymq.Delivery;
+import tallymq.ListenerInterceptor;
 import tallymq.Message;
 import tallymq.internal.common.Listener;
+import tallymq.internal.common.Trace;
 
 /** The observations {@code tallymq.publish} and {@code tallymq.listener}. A trace travels in the message's headers. */
 record Observations(ObservationRegistry registry) {
@@ -42,7 +45,38 @@ record Observations(ObservationRegistry registry) {
         return create("tallymq.publish", context, message.topic()).contextualName("send " + message.topic());
     }
 
-    Observation handling(Listener.Options options, Delivery delivery) {
+    Trace trace(Listener.Options options, Delivery delivery) {
+        return new Trace() {
+            private volatile @Nullable Observation latest;
+
+            @Override
+            public void observe(ListenerInterceptor.Invocation work) throws Exception {
+                Observation observation = handling(options, delivery);
+                latest = observation;
+                observation.observeChecked(work::proceed);
+            }
+
+            @Override
+            public void logFailure(Throwable failure, Runnable log) {
+                Observation observation = latest;
+                if (observation != null) {
+                    // It has stopped with the transaction, but its scope still gives the line the span's ids.
+                    try (Observation.Scope scope = observation.openScope()) {
+                        log.run();
+                    }
+                } else {
+                    // An interceptor has failed before the listener.
+                    Observation own = handling(options, delivery);
+                    own.observe(() -> {
+                        own.error(failure);
+                        log.run();
+                    });
+                }
+            }
+        };
+    }
+
+    private Observation handling(Listener.Options options, Delivery delivery) {
         var context = new ReceiverContext<Delivery>(
                 (carrier, name) -> carrier.headers().get(name));
         context.setCarrier(delivery);

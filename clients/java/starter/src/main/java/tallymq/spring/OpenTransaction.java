@@ -71,6 +71,13 @@ final class OpenTransaction implements TransactionSynchronization, SavepointList
         return open;
     }
 
+    /** Returns the error for a refused publish, and rules out the commit of this thread's transaction, if any. */
+    static TallyException refuse(String text) {
+        TallyException error = logged(text);
+        find(OpenTransaction.class).ifPresent(open -> open.refusal = error);
+        return error;
+    }
+
     /** No rollback can take back the rows, and a Future or a callback may hide the exception. */
     private static TallyException logged(String text) {
         var error = new TallyException(text);

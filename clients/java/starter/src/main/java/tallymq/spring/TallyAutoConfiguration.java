@@ -1,5 +1,6 @@
 package tallymq.spring;
 
+import io.micrometer.observation.ObservationPredicate;
 import org.springframework.beans.factory.ObjectProvider;
 import org.springframework.boot.autoconfigure.AutoConfiguration;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnExpression;
@@ -16,6 +17,7 @@ import org.springframework.context.annotation.Configuration;
 import org.springframework.context.annotation.Import;
 import org.springframework.core.type.AnnotatedTypeMetadata;
 import tallymq.Tally;
+import tallymq.internal.common.Untraced;
 
 /** Provides the {@link tallymq.Tally} bean, and runs the listeners. It is public so that it can be excluded. */
 @AutoConfiguration
@@ -44,6 +46,11 @@ public final class TallyAutoConfiguration {
         @Bean
         Tally tally(ObjectProvider<TallyRuntime> provider) {
             return new SpringTally(provider);
+        }
+
+        @Bean
+        static ObservationPredicate tallyUpkeepIsNotObserved() {
+            return (name, context) -> !Untraced.isActive();
         }
     }
 

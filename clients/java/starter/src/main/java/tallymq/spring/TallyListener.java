@@ -43,6 +43,13 @@ public @interface TallyListener {
     int maxAttempts() default 0;
 
     /**
+     * The time after which an attempt fails, such as {@code "30s"}, or {@code "0"} for no limit. The library then closes
+     * the connection and interrupts the thread. The default is the timeout of the method's {@code @Transactional}, or
+     * else {@code tallymq.listener.timeout}.
+     */
+    String timeout() default "";
+
+    /**
      * Whether the method may begin writable transactions, with {@code REQUIRES_NEW} or another transaction manager.
      * They commit without the inbox row, so their work must be safe to repeat, as an audit log is.
      */

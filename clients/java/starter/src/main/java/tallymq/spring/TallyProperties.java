@@ -1,12 +1,15 @@
 package tallymq.spring;
 
+import java.nio.file.Path;
 import java.time.Duration;
 import java.util.List;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 import org.springframework.boot.context.properties.ConfigurationProperties;
 import org.springframework.boot.context.properties.bind.DefaultValue;
 import org.springframework.boot.ssl.SslBundles;
 import org.springframework.context.ApplicationContext;
+import tallymq.internal.broker.TokenFile;
 import tallymq.internal.common.Require;
 import tallymq.internal.common.Settings;
 
@@ -18,6 +21,7 @@ import tallymq.internal.common.Settings;
  *     spring.application.name.
  * @param nodes The host:port of each node, gateway or load balancer.
  * @param token Access key or JWT.
+ * @param tokenFile Path of a file with the access key or JWT, which may be replaced at any time.
  * @param mode How messages are sent.
  * @param topics Topics to create if they are missing.
  * @param createTables Whether to create missing tables at the start.
@@ -36,6 +40,7 @@ record TallyProperties(
         @Nullable String service,
         @DefaultValue("127.0.0.1:7070") List<String> nodes,
         @Nullable String token,
+        @Nullable String tokenFile,
         @DefaultValue Ssl ssl,
         @DefaultValue("half") Mode mode,
         @DefaultValue List<Topic> topics,
@@ -52,6 +57,7 @@ record TallyProperties(
     enum Mode {
         HALF,
         RELAY,
+        NO_DATABASE,
         TEST
     }
 
@@ -80,6 +86,7 @@ record TallyProperties(
      * @param enabled Whether the listeners run in this process.
      * @param concurrency How many messages each listener handles at once.
      * @param lease How long the messages of a dead process wait for redelivery.
+     * @param timeout Time after which a listener's attempt fails. 0 means no limit.
      * @param maxAttempts Attempts before a message becomes a dead letter. 0 keeps the broker's value, initially 16.
      * @param minBackoff Pause before the second attempt, which then doubles. 0 keeps the broker's value, initially 1s.
      * @param maxBackoff Longest pause between attempts. 0 keeps the broker's value, initially 5m.
@@ -88,6 +95,7 @@ record TallyProperties(
             @DefaultValue("true") boolean enabled,
             @DefaultValue("4") int concurrency,
             @DefaultValue("30s") Duration lease,
+            @DefaultValue("0") Duration timeout,
             int maxAttempts,
             @DefaultValue("0") Duration minBackoff,
             @DefaultValue("0") Duration maxBackoff) {}
@@ -95,9 +103,7 @@ record TallyProperties(
     Settings toSettings(ApplicationContext context) {
         String name = service != null ? service : context.getEnvironment().getProperty("spring.application.name", "");
         Require.that(!name.isEmpty(), "set tallymq.service or spring.application.name");
-        String secret = token == null ? "" : token;
-        var cluster = new Settings.Cluster(
-                nodes, tls(context), secret.isEmpty() ? null : () -> secret, timeout, circuitBreaker);
+        var cluster = new Settings.Cluster(nodes, tls(context), tokens(), timeout, circuitBreaker);
         List<Settings.Topic> declared = topics.stream()
                 .map(topic ->
                         new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention()))
@@ -112,11 +118,19 @@ record TallyProperties(
         return "TallyProperties" + nodes;
     }
 
-    private Settings.@Nullable Tls tls(ApplicationContext context) {
-        if (ssl.bundle() == null) {
-            return ssl.enabled() ? new Settings.Tls(null, null) : null;
+    private @Nullable Supplier<String> tokens() {
+        String secret = token == null ? "" : token;
+        if (tokenFile == null || tokenFile.isBlank()) {
+            return secret.isEmpty() ? null : () -> secret;
         }
-        var managers = context.getBean(SslBundles.class).getBundle(ssl.bundle()).getManagers();
-        return new Settings.Tls(managers.getKeyManagerFactory(), managers.getTrustManagerFactory());
+        Require.that(secret.isEmpty(), "set either tallymq.token or tallymq.token-file");
+        return new TokenFile(Path.of(tokenFile.strip()));
+    }
+
+    private @Nullable Supplier<Settings.Tls> tls(ApplicationContext context) {
+        if (ssl.bundle() == null) {
+            return ssl.enabled() ? () -> new Settings.Tls(null, null) : null;
+        }
+        return new ReloadingBundle(context.getBean(SslBundles.class), ssl.bundle());
     }
 }

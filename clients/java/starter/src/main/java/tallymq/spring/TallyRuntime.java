@@ -3,29 +3,30 @@ package tallymq.spring;
 import io.micrometer.observation.ObservationRegistry;
 import java.lang.System.Logger.Level;
 import java.util.List;
-import java.util.Map;
+import java.util.Objects;
+import java.util.function.Function;
 import java.util.function.Supplier;
-import javax.sql.DataSource;
+import org.jspecify.annotations.Nullable;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.SmartLifecycle;
-import org.springframework.transaction.PlatformTransactionManager;
-import org.springframework.transaction.support.TransactionSynchronizationManager;
+import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
 import tallymq.Message;
-import tallymq.TallyException;
+import tallymq.TallyClient;
 import tallymq.internal.Engine;
 import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
+import tallymq.internal.common.Trace;
 
 /** Joins the engine to an application context. Listeners start after the other beans, and stop before them. */
 final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     private final TallyProperties properties;
     private final ConfigurableApplicationContext context;
     private final Settings settings;
-    private final PlatformTransactionManager manager;
-    private final DataSource pool;
+    private final @Nullable SpringTransactions transactions;
     private final Json json;
     private final Observations observations;
     private final Engine engine;
@@ -35,20 +36,28 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         this.properties = properties;
         this.context = context;
         settings = properties.toSettings(context);
-        var named = Managers.find(context, properties.transactionManager());
-        manager = named.getBeanInstance();
-        pool = Managers.poolOf(manager);
-        // The pool must stay open for the last decisions.
-        context.getBeanFactory().registerDependentBean(named.getBeanName(), "tallyRuntime");
         json = Json.of(context);
         observations = new Observations(
                 context.getBeanProvider(ObservationRegistry.class).getIfUnique(() -> ObservationRegistry.NOOP));
-        engine = Engine.start(settings, pool);
+        if (properties.mode() == TallyProperties.Mode.NO_DATABASE) {
+            transactions = null;
+            engine = Engine.startWithoutDatabase(settings);
+            return;
+        }
+        var named = Managers.find(context, properties.transactionManager());
+        transactions = new SpringTransactions(named.getBeanInstance(), Managers.poolOf(named.getBeanInstance()));
+        // The pool must stay open for the last decisions.
+        context.getBeanFactory().registerDependentBean(named.getBeanName(), "tallyRuntime");
+        engine = Engine.start(settings, transactions.pool());
     }
 
     /** The messages are built inside the publish, so that a null argument also rules out the commit. */
     void publish(Supplier<List<Message>> messages) {
-        OpenTransaction.current().publish(pool, transaction -> {
+        if (transactions == null) {
+            throw OpenTransaction.refuse("With tallymq.mode=no-database, a publish has no transaction, so the message "
+                    + "is not sent. Call sendWithoutTransaction.");
+        }
+        OpenTransaction.current().publish(transactions.pool(), transaction -> {
             observations.publish(
                     messages.get(), traced -> engine.publish(transaction, Encoded.all(traced, json.writer())));
         });
@@ -58,8 +67,8 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         observations.publish(List.of(message), traced -> engine.send(Encoded.of(traced.get(0), json.writer())));
     }
 
-    Map<String, String> problems() {
-        return engine.problems();
+    Health health() {
+        return engine.health();
     }
 
     @Override
@@ -76,42 +85,21 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         var scanner = new ListenerScanner(context, properties, settings.service());
         List<ListenerMethod> methods = scanner.scan();
         List<ListenerInterceptor> interceptors = scanner.interceptors();
-        if (methods.stream().anyMatch(ListenerMethod::isTransactional)) {
-            new Tenancy(context, manager).warn(!interceptors.isEmpty(), settings.keepInbox() != null);
+        if (transactions != null && methods.stream().anyMatch(ListenerMethod::isTransactional)) {
+            new Tenancy(context, transactions.manager()).warn(!interceptors.isEmpty(), settings.keepInbox() != null);
         }
         for (ListenerMethod method : methods) {
-            Listener.Handling handling = method.isTransactional() ? inTransaction(method) : plain(method);
-            engine.listen(new Listener(method.options(), handling, interceptors));
+            Function<Delivery, Trace> traces = delivery -> observations.trace(method.options(), delivery);
+            engine.listen(new Listener(method.options(), handling(method), interceptors, traces));
         }
     }
 
-    private Listener.Handling plain(ListenerMethod method) {
-        return new Listener.Plain(delivery ->
-                observations.handling(method.options(), delivery).observeChecked(() -> method.invoke(delivery, json)));
-    }
-
-    private Listener.Handling inTransaction(ListenerMethod method) {
-        Listener.Transactions transactions = (delivery, work) -> {
-            if (TransactionSynchronizationManager.hasResource(pool)) {
-                throw new TallyException("An interceptor holds a transaction or its connection, so the listener "
-                        + "cannot begin its own. End that transaction before proceed().");
-            }
-            observations
-                    .handling(method.options(), delivery)
-                    .observeChecked(() -> Managers.run(
-                            manager,
-                            method.definition(),
-                            () -> work.run(OpenTransaction.current().forListener(pool))));
-        };
-        return new Listener.InTransaction(transactions, (connection, delivery) -> {
-            ConnectionSwap.install(pool, connection);
-            var watch = new RollbackWatch(manager, OpenTransaction.current().on(pool));
-            try {
-                method.invoke(delivery, json);
-            } finally {
-                TransactionSynchronizationManager.registerSynchronization(watch);
-            }
-        });
+    private Listener.Handling handling(ListenerMethod method) {
+        TallyClient.PlainHandler call = delivery -> method.invoke(delivery, json);
+        if (!method.isTransactional()) {
+            return new Listener.Plain(call);
+        }
+        return Objects.requireNonNull(transactions).around(method.definition(), call);
     }
 
     @Override

@@ -35,6 +35,9 @@ public final class Broker implements AutoCloseable {
     private static final long ATTEMPT_MS = 6000;
 
     private static final long BACKOFF_MS_MAX = 500;
+    /** Bounds the repeats of a rejected call, because a supplier may sign a new token each time. */
+    private static final int TOKEN_CHANGES_MAX = 2;
+
     private static final Metadata.Key<String> AUTHORIZATION =
             Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
     private static final Metadata.Key<String> FORWARD =
@@ -123,14 +126,19 @@ public final class Broker implements AutoCloseable {
     public <Q, R> void stream(MethodDescriptor<Q, R> method, Q request, long silenceMsMax, Consumer<R> consumer)
             throws InterruptedException {
         Nodes.Node node = nodes.current();
-        var stream = ClientCalls.blockingV2ServerStreamingCall(withHeaders(node), method, CallOptions.DEFAULT, request);
+        var stream = ClientCalls.blockingV2ServerStreamingCall(
+                withHeaders(node, token()), method, CallOptions.DEFAULT, request);
         try {
             R reply;
             while ((reply = stream.read(silenceMsMax, TimeUnit.MILLISECONDS)) != null) {
                 consumer.accept(reply);
             }
         } catch (StatusException error) {
-            throw nodes.failed(node, error);
+            BrokerException failure = nodes.failed(node, error);
+            if (failure.isUnauthenticated()) {
+                reloadToken();
+            }
+            throw failure;
         } catch (TimeoutException silence) {
             throw nodes.failed(
                     node,
@@ -147,13 +155,23 @@ public final class Broker implements AutoCloseable {
         nodes.close();
     }
 
-    private Channel withHeaders(Nodes.Node node) {
+    private Channel withHeaders(Nodes.Node node, @Nullable String token) {
         var headers = new Metadata();
         headers.put(FORWARD, "leader");
-        if (settings.token() != null) {
-            headers.put(AUTHORIZATION, "Bearer " + readToken(settings.token()));
+        if (token != null) {
+            headers.put(AUTHORIZATION, "Bearer " + token);
         }
         return ClientInterceptors.intercept(node.channel(), MetadataUtils.newAttachHeadersInterceptor(headers));
+    }
+
+    private @Nullable String token() {
+        return settings.token() == null ? null : readToken(settings.token());
+    }
+
+    private void reloadToken() {
+        if (settings.token() instanceof TokenFile file) {
+            file.reload();
+        }
     }
 
     private static String readToken(Supplier<String> supplier) {
@@ -192,6 +210,8 @@ public final class Broker implements AutoCloseable {
         private final long waitMs;
         private final CircuitBreaker.@Nullable Publish publish;
         private final Deadline deadline = Deadline.after(settings.timeout());
+        private @Nullable String sentToken;
+        private int rejections;
 
         Call(MethodDescriptor<Q, R> method, Q request, long waitMs, CircuitBreaker.@Nullable Publish publish) {
             this.method = method;
@@ -208,12 +228,28 @@ public final class Broker implements AutoCloseable {
             long limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline.leftMs(), BACKOFF_MS_MAX));
             var options = CallOptions.DEFAULT.withDeadlineAfter(limitMs, TimeUnit.MILLISECONDS);
             try {
-                var reply = ClientCalls.futureUnaryCall(withHeaders(node).newCall(method, options), request);
+                sentToken = token();
+                var reply =
+                        ClientCalls.futureUnaryCall(withHeaders(node, sentToken).newCall(method, options), request);
                 result.whenComplete((value, error) -> reply.cancel(true));
                 reply.addListener(() -> finish(node, reply, retries), Runnable::run);
             } catch (RuntimeException | Error error) {
                 // On the timer's thread, it would end the renewal of leases, or leave the caller waiting for ever.
                 result.completeExceptionally(error);
+            }
+        }
+
+        /** The key may have been rotated since it was read. */
+        private void repeatWithNewToken(BrokerException rejection, int retries) {
+            try {
+                reloadToken();
+                if (Objects.equals(token(), sentToken)) {
+                    result.completeExceptionally(rejection);
+                } else {
+                    attempt(retries);
+                }
+            } catch (TallyException unreadable) {
+                result.completeExceptionally(unreadable);
             }
         }
 
@@ -224,6 +260,10 @@ public final class Broker implements AutoCloseable {
                 }
             } catch (ExecutionException failed) {
                 BrokerException error = nodes.failed(node, Objects.requireNonNull(failed.getCause()));
+                if (error.isUnauthenticated() && ++rejections <= TOKEN_CHANGES_MAX) {
+                    timer.execute(() -> repeatWithNewToken(error, retries));
+                    return;
+                }
                 long pauseMs = error.retryAfterMs() + Threads.backoffMs(retries, BACKOFF_MS_MAX);
                 if (publish != null) {
                     publish.noteFailedAttempt(node.address(), error);

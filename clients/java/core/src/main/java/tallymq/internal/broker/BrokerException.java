@@ -58,6 +58,10 @@ final class BrokerException extends TallyException {
         return CONNECTION_FAILURES.contains(code);
     }
 
+    boolean isUnauthenticated() {
+        return code == Status.Code.UNAUTHENTICATED;
+    }
+
     boolean isSilence() {
         return name.isEmpty() && code == Status.Code.DEADLINE_EXCEEDED;
     }

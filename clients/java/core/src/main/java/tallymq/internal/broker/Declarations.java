@@ -5,13 +5,16 @@ import tallymq.internal.common.Listener;
 import tallymq.internal.common.Settings;
 import tallymq.v1.AdminGrpc;
 import tallymq.v1.CreateTopicRequest;
+import tallymq.v1.GetGroupRequest;
 import tallymq.v1.GetTopicReply;
 import tallymq.v1.GetTopicRequest;
+import tallymq.v1.Group;
 import tallymq.v1.GroupSettings;
+import tallymq.v1.GroupTopicSettings;
 import tallymq.v1.ListTopicsRequest;
+import tallymq.v1.PutGroupRequest;
 import tallymq.v1.TopicOrder;
 import tallymq.v1.TopicSettings;
-import tallymq.v1.UpdateGroupRequest;
 
 /** Stores in the broker what the application declares. */
 public record Declarations(Broker broker) {
@@ -44,16 +47,37 @@ public record Declarations(Broker broker) {
         if (retries.equals(Listener.Retries.UNCHANGED)) {
             return;
         }
-        var settings = GroupSettings.newBuilder()
+        var changes = GroupSettings.newBuilder()
                 .setAttemptsMax(retries.maxAttempts())
                 .setBackoffMsMin((int) retries.minBackoff().toMillis())
                 .setBackoffMsMax((int) retries.maxBackoff().toMillis());
-        var request = UpdateGroupRequest.newBuilder()
+        // A merge skips zeros. UpdateGroup would do the same, but only for an administrator.
+        var settings = storedSettings(options).mergeFrom(changes.build());
+        var request = PutGroupRequest.newBuilder()
                 .setName(options.group())
                 .setTopic(options.topic())
-                .setCreate(true)
                 .setSettings(settings);
-        broker.call(AdminGrpc.getUpdateGroupMethod(), request.build());
+        broker.call(AdminGrpc.getPutGroupMethod(), request.build());
+    }
+
+    private GroupSettings.Builder storedSettings(Listener.Options options) {
+        var request = GetGroupRequest.newBuilder().setName(options.group()).build();
+        Group group;
+        try {
+            group = broker.call(AdminGrpc.getGetGroupMethod(), request).getGroup();
+        } catch (TallyException error) {
+            expect("UNKNOWN_GROUP", error);
+            return GroupSettings.newBuilder();
+        }
+        GroupSettings defaults = group.hasDefaultSettings() ? group.getDefaultSettings() : group.getSettings();
+        GroupSettings.Builder stored = group.getTopicSettingsList().stream()
+                .filter(each -> each.getTopic().equals(options.topic()))
+                .map(GroupTopicSettings::getSettings)
+                .findFirst()
+                .orElse(defaults)
+                .toBuilder();
+        // Without a lease of its own, the topic goes on following the group's.
+        return stored.getLeaseMs() == defaults.getLeaseMs() ? stored.clearLeaseMs() : stored;
     }
 
     private void create(Settings.Topic topic, TopicOrder order) {

@@ -1,6 +1,7 @@
 package tallymq.internal.broker;
 
 import io.grpc.ChannelCredentials;
+import io.grpc.ConnectivityState;
 import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
@@ -11,6 +12,7 @@ import java.util.Objects;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 import tallymq.internal.common.Settings;
 
@@ -26,12 +28,41 @@ final class Nodes implements AutoCloseable {
     private final List<Node> all;
     private final AtomicReference<Node> current;
 
-    record Node(String address, ManagedChannel channel) {}
+    static final class Node {
+        private final String address;
+        private final @Nullable Supplier<Settings.Tls> source;
+        private Settings.@Nullable Tls tls;
+        private ManagedChannel channel;
+
+        private Node(String address, @Nullable Supplier<Settings.Tls> source) {
+            this.address = address;
+            this.source = source;
+            tls = source == null ? null : source.get();
+            channel = connect(address, credentials(tls));
+        }
+
+        String address() {
+            return address;
+        }
+
+        /** A renewed certificate needs a new channel, because the old one could resume the old TLS session. */
+        synchronized ManagedChannel channel() {
+            Settings.Tls latest = source == null ? null : source.get();
+            if (!Objects.equals(latest, tls)
+                    && !channel.isShutdown()
+                    && channel.getState(false) != ConnectivityState.READY) {
+                ManagedChannel previous = channel;
+                channel = connect(address, credentials(latest));
+                tls = latest;
+                previous.shutdown();
+            }
+            return channel;
+        }
+    }
 
     Nodes(Settings.Cluster settings) {
-        ChannelCredentials credentials = credentials(settings.tls());
         all = settings.nodes().stream()
-                .map(address -> connect(address, credentials))
+                .map(address -> new Node(address, settings.tls()))
                 .toList();
         current = new AtomicReference<>(all.get(ThreadLocalRandom.current().nextInt(all.size())));
     }
@@ -59,9 +90,9 @@ final class Nodes implements AutoCloseable {
         all.forEach(node -> node.channel().shutdownNow());
     }
 
-    private static Node connect(String address, ChannelCredentials credentials) {
+    private static ManagedChannel connect(String address, ChannelCredentials credentials) {
         String scheme = address.contains("_") ? UnderscoreHosts.SCHEME : "dns";
-        ManagedChannel channel = Grpc.newChannelBuilder(
+        return Grpc.newChannelBuilder(
                         scheme + ":///" + address.replace("[", "%5B").replace("]", "%5D"), credentials)
                 .directExecutor()
                 .disableRetry()
@@ -71,7 +102,6 @@ final class Nodes implements AutoCloseable {
                 .keepAliveTimeout(5, TimeUnit.SECONDS)
                 .keepAliveWithoutCalls(true)
                 .build();
-        return new Node(address, channel);
     }
 
     private static ChannelCredentials credentials(Settings.@Nullable Tls tls) {

@@ -2,12 +2,18 @@ package tallymq.internal.common;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.function.Function;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
 import tallymq.TallyClient;
 
 /** A handler with its options, and its interceptors from the outermost. */
-public record Listener(Options options, Handling handling, List<ListenerInterceptor> interceptors) {
+public record Listener(
+        Options options, Handling handling, List<ListenerInterceptor> interceptors, Function<Delivery, Trace> traces) {
+    public Listener(Options options, Handling handling) {
+        this(options, handling, List.of(), delivery -> Trace.NONE);
+    }
+
     /** How the handler is called. */
     public sealed interface Handling {}
 
@@ -20,7 +26,7 @@ public record Listener(Options options, Handling handling, List<ListenerIntercep
     /** Plain JDBC or Spring. */
     public interface Transactions {
         /** Runs work in a new transaction, which rolls back for every Throwable. */
-        void run(Delivery delivery, Transaction.Work<Exception> work) throws Exception;
+        void run(Trace trace, Transaction.Work<Exception> work) throws Exception;
     }
 
     /** Validated options. {@link tallymq.Subscription} describes them. */

@@ -1,6 +1,7 @@
 package tallymq.internal.common;
 
 import java.lang.System.Logger.Level;
+import java.sql.SQLException;
 import java.time.Duration;
 import java.util.Map;
 import java.util.TreeMap;
@@ -18,6 +19,11 @@ public final class Problems {
     public void report(String activity, Throwable error) {
         current.put(activity, describe(error));
         warn(activity, error);
+    }
+
+    /** Makes the client unhealthy until an activity's first call has ended. */
+    public void awaitBroker(String activity) {
+        current.put(activity, "The broker has not answered yet.");
     }
 
     public void clear(String activity) {
@@ -43,6 +49,10 @@ public final class Problems {
     }
 
     private static String describe(Throwable error) {
-        return error instanceof TallyException ? String.valueOf(error.getMessage()) : Causes.describe(error);
+        if (error instanceof TallyException own) {
+            return (own.errorName().isEmpty() ? "" : "The broker reports: ") + own.getMessage();
+        }
+        boolean isSql = Causes.of(error, SQLException.class).findAny().isPresent();
+        return (isSql ? "A call to the database has failed: " : "") + Causes.describe(error);
     }
 }

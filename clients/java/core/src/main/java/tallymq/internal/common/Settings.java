@@ -31,7 +31,7 @@ public record Settings(
     /** How to reach the broker. */
     public record Cluster(
             List<String> nodes,
-            @Nullable Tls tls,
+            @Nullable Supplier<Tls> tls,
             @Nullable Supplier<String> token,
             Duration timeout,
             boolean circuitBreaker) {

@@ -2,10 +2,11 @@ package tallymq.internal.common;
 
 import java.sql.Connection;
 import java.sql.SQLException;
-import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Queue;
+import java.util.concurrent.ConcurrentLinkedQueue;
 import org.jspecify.annotations.Nullable;
 import tallymq.Message;
 import tallymq.TallyException;
@@ -16,7 +17,7 @@ import tallymq.TallyException;
  */
 public final class Transaction {
     private final Connection connection;
-    private final List<Runnable> endCallbacks = new ArrayList<>();
+    private final Queue<Runnable> endCallbacks = new ConcurrentLinkedQueue<>();
     private final Map<List<String>, Integer> countsByTopicAndTag = new HashMap<>();
     private Runnable failureCallback = () -> {};
     private String cause = "";
@@ -125,7 +126,11 @@ public final class Transaction {
         return isCommitInDoubt;
     }
 
+    /** Runs each callback once. Another thread may call this too, once it has closed the connection. */
     public void end() {
-        endCallbacks.forEach(Runnable::run);
+        Runnable callback;
+        while ((callback = endCallbacks.poll()) != null) {
+            callback.run();
+        }
     }
 }

@@ -6,7 +6,7 @@ import java.sql.SQLException;
 import java.sql.SQLTimeoutException;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.TimeoutException;
+import java.util.function.Supplier;
 import tallymq.RejectException;
 import tallymq.TallyException;
 import tallymq.internal.common.Causes;
@@ -60,12 +60,16 @@ final class Applier {
         this.problems = problems;
     }
 
-    Outcome apply(Received message) {
-        Outcome outcome = applyOnce(message);
-        for (int retries = 0; retries < CONFLICT_RETRIES_MAX && isConflict(outcome); retries++) {
+    Outcome apply(Call call) {
+        Outcome outcome = applyOnce(call);
+        for (int retries = 0; retries < CONFLICT_RETRIES_MAX && isConflict(outcome) && !call.hasEnded(); retries++) {
             Threads.sleep(Threads.backoffMs(retries, 250));
-            outcome = applyOnce(message);
+            outcome = applyOnce(call);
         }
+        return call.hasEnded() ? outcome : fenceIfFailed(call.message, outcome);
+    }
+
+    private Outcome fenceIfFailed(Received message, Outcome outcome) {
         if (outcome instanceof Outcome.Failed) {
             try {
                 inbox.fence(message);
@@ -76,13 +80,14 @@ final class Applier {
         return outcome;
     }
 
-    private Outcome applyOnce(Received message) {
+    private Outcome applyOnce(Call call) {
+        Received message = call.message;
         Attempt attempt = attempts.begin(message);
         Deadline snapshotExpiry = Deadline.after(Horizons.CACHED);
         Throwable failure;
         try {
             inbox.readAhead();
-            listener.transactions().run(message, transaction -> run(attempt, transaction, message, snapshotExpiry));
+            listener.transactions().run(call.trace, transaction -> run(attempt, transaction, call, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
                 return new Outcome.Failed(new RejectException(ENDED_UNSEEN));
             }
@@ -95,11 +100,12 @@ final class Applier {
                 attempt.connection.close();
             }
         }
-        return judge(attempt, message, failure);
+        // The inbox row that an abandoned call would find may be that of a later attempt.
+        return call.hasEnded() ? Outcome.timedOut() : judge(attempt, message, failure);
     }
 
-    private void run(Attempt attempt, Transaction transaction, Received message, Deadline snapshotExpiry)
-            throws Exception {
+    private void run(Attempt attempt, Transaction transaction, Call call, Deadline snapshotExpiry) throws Exception {
+        Received message = call.message;
         attempt.begin(transaction);
         Sql sql = database.in(transaction);
         sql.mark();
@@ -119,7 +125,7 @@ final class Applier {
             connection.verify();
             attempt.stage = Attempt.Stage.COMMITTING;
         });
-        limitTime(attempt, transaction);
+        limitTime(attempt, transaction, call);
         try {
             listener.handler().handle(connection.view, message);
         } catch (Exception error) {
@@ -141,21 +147,23 @@ final class Applier {
         }
     }
 
-    private void limitTime(Attempt attempt, Transaction transaction) throws SQLException {
+    private void limitTime(Attempt attempt, Transaction transaction, Call call) throws SQLException {
         long timeoutMs = options.timeout().toMillis();
         if (timeoutMs > 0) {
             Sql sql = database.in(transaction);
             sql.limitStatements(timeoutMs);
             long connectionId = sql.connectionId();
-            var alarm = attempts.atTimeout(() -> timeOut(attempt, connectionId));
+            Supplier<Outcome> ifAbandoned = () -> fenceIfFailed(
+                    call.message,
+                    judge(attempt, call.message, Outcome.timedOut().error()));
+            var alarm = attempts.limit(attempt, () -> killStatement(connectionId), () -> call.end(ifAbandoned));
             transaction.whenEnded(() -> alarm.cancel(false));
         }
     }
 
     /** MySQL's driver aborts by closing its socket. A running statement would go on, and keep the key locked. */
-    private void timeOut(Attempt attempt, long connectionId) {
-        attempt.abort(Attempt.Abort.TIMEOUT);
-        if (connectionId != 0 && attempt.abortReason() == Attempt.Abort.TIMEOUT) {
+    private void killStatement(long connectionId) {
+        if (connectionId != 0) {
             try {
                 database.update(sql -> sql.killStatement(connectionId));
             } catch (TallyException error) {
@@ -188,7 +196,7 @@ final class Applier {
             Problems.LOG.log(Level.WARNING, AFTER_DEADLOCK, message.id());
         }
         if (attempt.abortReason() == Attempt.Abort.TIMEOUT) {
-            return new Outcome.Failed(new TimeoutException("The handler has exceeded its timeout."));
+            return Outcome.timedOut();
         }
         // An error that the handler itself throws may concern another database.
         boolean isLost = attempt.hasLostConnection

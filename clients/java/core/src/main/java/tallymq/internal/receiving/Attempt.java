@@ -24,7 +24,7 @@ final class Attempt {
         SHUTDOWN
     }
 
-    Stage stage = Stage.CLAIMING;
+    volatile Stage stage = Stage.CLAIMING;
     boolean hasLostConnection;
 
     @Nullable
@@ -37,6 +37,7 @@ final class Attempt {
     private final Thread thread = Thread.currentThread();
     private final Received message;
     private final Deadline slowAt;
+    private final long beganNanos = System.nanoTime();
     private @Nullable Transaction transaction;
     private boolean hasEnded;
     private Abort abort = Abort.NONE;
@@ -44,6 +45,14 @@ final class Attempt {
     Attempt(Received message, Duration slowAfter) {
         this.message = message;
         this.slowAt = Deadline.after(slowAfter);
+    }
+
+    Duration age() {
+        return Duration.ofNanos(System.nanoTime() - beganNanos);
+    }
+
+    boolean hasSameDelivery(Attempt other) {
+        return message.raw().getReceipt().equals(other.message.raw().getReceipt());
     }
 
     boolean isSlow() {
@@ -77,6 +86,23 @@ final class Attempt {
             Problems.LOG.log(Level.WARNING, "The connection of an aborted handler could not be closed.", error);
         }
         thread.interrupt();
+    }
+
+    /** Frees the pool's slot and the half messages of an aborted handler. Returns false if it has done that itself. */
+    synchronized boolean abandon() {
+        if (hasEnded) {
+            return false;
+        }
+        hasEnded = true;
+        if (transaction != null) {
+            try {
+                transaction.connection().close();
+            } catch (SQLException | RuntimeException expected) {
+                // The pool cannot reset an aborted connection, and discards it.
+            }
+            transaction.end();
+        }
+        return true;
     }
 
     synchronized Abort abortReason() {

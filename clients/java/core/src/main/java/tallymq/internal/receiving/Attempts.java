@@ -2,11 +2,14 @@ package tallymq.internal.receiving;
 
 import java.lang.System.Logger.Level;
 import java.util.Deque;
+import java.util.Optional;
 import java.util.concurrent.ConcurrentLinkedDeque;
+import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import tallymq.TallyException;
+import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Threads;
@@ -14,10 +17,14 @@ import tallymq.internal.common.Threads;
 /** The running attempts of a listener, which a timeout or a shutdown can abort. */
 final class Attempts {
     private static final int SLOW_AFTER_LEASES = 4;
+    /** The time for a handler to answer its interrupt, before its worker goes on without it. */
+    private static final long ABANDON_AFTER_MS = 500;
 
     private final Listener.Options options;
     private final Problems problems;
     private final ScheduledExecutorService watchdog = Threads.daemons("watchdog", 1);
+    /** Separate, because it may wait for a connection that only the watchdog can free. */
+    private final ExecutorService cleanup = Threads.daemons("cleanup", 1);
     /** The newest first, so that a stop closes a handler's connection before it interrupts the interceptors. */
     private final Deque<Attempt> running = new ConcurrentLinkedDeque<>();
 
@@ -46,9 +53,32 @@ final class Attempts {
         Thread.interrupted(); // Neither an abort nor the handler may leave the worker interrupted.
     }
 
-    /** Runs a task once the listener's timeout has passed, unless the result is cancelled. */
-    Future<?> atTimeout(Runnable task) {
-        return watchdog.schedule(task, options.timeout().toMillis(), TimeUnit.MILLISECONDS);
+    /**
+     * Aborts an attempt at the listener's timeout, unless the result is cancelled.
+     *
+     * @param afterAbort may block
+     * @param afterAbandon runs if the handler does not return even then
+     */
+    Future<?> limit(Attempt attempt, Runnable afterAbort, Runnable afterAbandon) {
+        Runnable abandon = () -> {
+            if (attempt.abandon()) {
+                running.removeIf(attempt::hasSameDelivery);
+                afterAbandon.run();
+            }
+        };
+        Runnable abort = () -> {
+            attempt.abort(Attempt.Abort.TIMEOUT);
+            if (attempt.abortReason() == Attempt.Abort.TIMEOUT) {
+                cleanup.execute(afterAbort);
+                watchdog.schedule(abandon, ABANDON_AFTER_MS, TimeUnit.MILLISECONDS);
+            }
+        };
+        return watchdog.schedule(abort, options.timeout().toMillis(), TimeUnit.MILLISECONDS);
+    }
+
+    Optional<Health.Handler> oldest() {
+        return Optional.ofNullable(running.peekLast())
+                .map(attempt -> new Health.Handler(options.topic(), options.group(), attempt.age()));
     }
 
     /** Renewals would hide a handler that hangs, or whose connection has died in silence. */
@@ -64,5 +94,6 @@ final class Attempts {
         stopped = true;
         running.forEach(attempt -> watchdog.execute(() -> attempt.abort(Attempt.Abort.SHUTDOWN)));
         watchdog.shutdown();
+        cleanup.shutdown();
     }
 }

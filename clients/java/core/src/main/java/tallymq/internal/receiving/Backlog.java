@@ -8,6 +8,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Queue;
+import java.util.function.IntSupplier;
 import tallymq.internal.common.Deadline;
 
 /** The messages that a listener has fetched and not finished, by receipt. Only fast handlers get messages ahead. */
@@ -17,14 +18,16 @@ final class Backlog {
     /** As many messages may wait as the workers have finished in this time. */
     private static final Duration RECENT = Duration.ofMillis(250);
 
-    private final int workers;
+    /** How many handlers may run now. */
+    private final IntSupplier workers;
+
     private final Map<String, Received> waiting = new LinkedHashMap<>();
     private final Map<String, Received> running = new HashMap<>();
     private final Queue<Deadline> recentFinishes = new ArrayDeque<>();
     private Deadline pausedUntil = Deadline.after(Duration.ZERO);
     private boolean closed;
 
-    Backlog(int workers) {
+    Backlog(IntSupplier workers) {
         this.workers = workers;
     }
 
@@ -32,7 +35,7 @@ final class Backlog {
     synchronized int awaitRoom() throws InterruptedException {
         while (true) {
             int ahead = ahead();
-            int room = workers + ahead - waiting.size() - running.size();
+            int room = workers.getAsInt() + ahead - waiting.size() - running.size();
             if (room > ahead / 2 && pausedUntil.hasPassed() && waitingBytes() < BYTES_MAX) {
                 return room;
             }
@@ -62,6 +65,10 @@ final class Backlog {
         }
     }
 
+    synchronized boolean isOverloaded() {
+        return running.size() > workers.getAsInt();
+    }
+
     synchronized List<Received> running() {
         return List.copyOf(running.values());
     }
@@ -76,7 +83,7 @@ final class Backlog {
 
     /** Removes what was fetched ahead if the handlers have become slow, so that other processes can take it. */
     synchronized List<Received> removeSurplus() {
-        return ahead() > 0 ? List.of() : removeAfter(workers - running.size());
+        return ahead() > 0 ? List.of() : removeAfter(Math.max(0, workers.getAsInt() - running.size()));
     }
 
     synchronized List<Received> removeWaiting() {

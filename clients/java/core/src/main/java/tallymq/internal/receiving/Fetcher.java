@@ -23,6 +23,7 @@ final class Fetcher {
     private final Problems problems;
     private final StoredFilter filter;
     private final Thread thread;
+    private final String activity;
     private boolean hasDeclared;
     private boolean hasReceived;
 
@@ -31,6 +32,7 @@ final class Fetcher {
         this.broker = broker;
         this.workers = workers;
         this.problems = problems;
+        this.activity = "Receiving " + options.name();
         this.filter = new StoredFilter(options, broker);
         this.thread = Threads.named("fetch-" + options.topic(), false).newThread(this::run);
     }
@@ -39,6 +41,8 @@ final class Fetcher {
     void start(boolean failFast) {
         if (failFast) {
             fetch(1, 0);
+        } else {
+            problems.awaitBroker(activity);
         }
         thread.start();
     }
@@ -52,16 +56,19 @@ final class Fetcher {
     }
 
     private void run() {
-        String activity = "Receiving " + options.name();
+        // Until a call has succeeded, the next does not wait for messages, so that health recovers at once.
+        int waitMs = hasReceived ? WAIT_MS : 0;
         while (!thread.isInterrupted()) {
             try {
-                fetch(workers.awaitRoom(), WAIT_MS);
+                fetch(workers.awaitRoom(), waitMs);
+                waitMs = WAIT_MS;
                 problems.clear(activity);
             } catch (InterruptedException stopped) {
                 return;
             } catch (RuntimeException | Error error) {
                 if (!thread.isInterrupted()) {
                     problems.report(activity, error);
+                    waitMs = 0;
                     Threads.sleep(1000);
                 }
             }

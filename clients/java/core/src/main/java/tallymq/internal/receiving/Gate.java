@@ -4,40 +4,43 @@ import com.google.common.collect.Comparators;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
-import java.util.concurrent.Semaphore;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
 import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Listener;
 
 /**
- * Admits the handlers of all listeners, in the order of their arrival. It leaves one connection of the pool free, and
- * runs a suspect alone: if that message kills the process again, no other message loses an attempt.
+ * Admits the handlers of all listeners. It shares out the connections, and runs a suspect alone: if that message kills
+ * the process again, no other message loses an attempt.
  */
 final class Gate {
     /** A handler that has run for so long no longer keeps a suspect waiting, nor a suspect the others. */
     private static final Duration PATIENCE = Duration.ofSeconds(5);
 
-    private final Semaphore connections;
+    private final PoolShares connections;
     private final Lock arrivals = new ReentrantLock(true);
     private final List<Pass> running = new ArrayList<>();
 
-    record Pass(boolean isSuspect, boolean hasConnection, Deadline slowAt) {}
+    record Pass(String topic, boolean isSuspect, boolean hasConnection, Deadline slowAt) {}
 
-    Gate(int poolSize) {
-        connections = new Semaphore(Math.max(1, poolSize - 1), true);
+    Gate(int connectionsMax) {
+        connections = new PoolShares(connectionsMax);
     }
 
-    Pass enter(boolean isSuspect, boolean needsConnection, Duration lease) throws InterruptedException {
+    Pass enter(boolean isSuspect, boolean needsConnection, Listener.Options options) throws InterruptedException {
         // The wait for a connection comes first, so that it does not hold up the handlers that need none.
         if (needsConnection) {
-            connections.acquire();
+            connections.acquire(options.topic()).join();
         }
         arrivals.lock();
         try {
             awaitTurn(isSuspect);
-            return admit(new Pass(isSuspect, needsConnection, Deadline.after(Comparators.min(lease, PATIENCE))));
+            Deadline slowAt = Deadline.after(Comparators.min(options.lease(), PATIENCE));
+            return admit(new Pass(options.topic(), isSuspect, needsConnection, slowAt));
         } catch (InterruptedException interrupted) {
-            connections.release(needsConnection ? 1 : 0);
+            if (needsConnection) {
+                connections.release(options.topic());
+            }
             throw interrupted;
         } finally {
             arrivals.unlock();
@@ -46,7 +49,9 @@ final class Gate {
 
     synchronized void leave(Pass pass) {
         running.remove(pass);
-        connections.release(pass.hasConnection() ? 1 : 0);
+        if (pass.hasConnection()) {
+            connections.release(pass.topic());
+        }
         notifyAll();
     }
 

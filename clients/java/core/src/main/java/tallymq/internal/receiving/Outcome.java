@@ -1,5 +1,6 @@
 package tallymq.internal.receiving;
 
+import java.util.concurrent.TimeoutException;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.TallyException;
@@ -15,6 +16,10 @@ sealed interface Outcome {
 
     /** The message is not at fault, and keeps its attempt. */
     record Outage(Throwable error) implements Outcome {}
+
+    static Failed timedOut() {
+        return new Failed(new TimeoutException("The handler has exceeded its timeout."));
+    }
 
     /** Returns whether the application has chosen what becomes of the message. */
     static boolean isVerdict(Throwable error) {

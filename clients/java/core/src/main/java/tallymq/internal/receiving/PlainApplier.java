@@ -1,19 +1,20 @@
 package tallymq.internal.receiving;
 
 import java.util.concurrent.Future;
-import java.util.concurrent.TimeoutException;
 import tallymq.TallyClient;
 import tallymq.internal.common.Listener;
 
 /** Runs a handler without a transaction and without the inbox. */
 record PlainApplier(Listener.Options options, TallyClient.PlainHandler handler, Attempts attempts) {
-    Outcome apply(Received message) {
+    Outcome apply(Call call) {
+        Received message = call.message;
         Attempt attempt = attempts.begin(message);
-        Future<?> alarm =
-                options.timeout().isZero() ? null : attempts.atTimeout(() -> attempt.abort(Attempt.Abort.TIMEOUT));
+        Future<?> alarm = options.timeout().isZero()
+                ? null
+                : attempts.limit(attempt, () -> {}, () -> call.end(Outcome::timedOut));
         try {
             message.requireDecompressed();
-            handler.handle(message);
+            call.trace.observe(() -> handler.handle(message));
             // A handler may answer the interrupt of an abort by returning with its work half done.
             return judge(attempt, new Outcome.Applied());
         } catch (Throwable error) {
@@ -29,7 +30,7 @@ record PlainApplier(Listener.Options options, TallyClient.PlainHandler handler, 
     private static Outcome judge(Attempt attempt, Outcome unlessAborted) {
         return switch (attempt.abortReason()) {
             case NONE -> unlessAborted;
-            case TIMEOUT -> new Outcome.Failed(new TimeoutException("The handler has exceeded its timeout."));
+            case TIMEOUT -> Outcome.timedOut();
             case SHUTDOWN -> new Outcome.Outage(new InterruptedException("The listener has stopped."));
         };
     }

@@ -1,14 +1,20 @@
 package tallymq.internal.receiving;
 
+import java.lang.System.Logger.Level;
 import java.time.Duration;
-import java.util.HashMap;
+import java.util.Comparator;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.Optional;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
@@ -19,23 +25,29 @@ import tallymq.internal.tables.Database;
 /** Starts and stops the listeners, and the upkeep of their tables. */
 public final class Receiver {
     private static final Duration LAST_CALLS = Duration.ofSeconds(3);
+    private static final String STUCK =
+            "All workers are stuck: their handlers have exceeded the timeout, and do not return. Restart the process.";
 
     private final Settings settings;
-    private final Database database;
+    private final @Nullable Database database;
     private final Broker broker;
     private final Problems problems;
     private final Gate gate;
-    private final Map<String, Running> running = new HashMap<>();
+    private final Map<String, Running> running = new ConcurrentHashMap<>();
+    private final int connectionsMax;
+    private int connectionsWanted;
     private Upkeep upkeep;
 
     private record Running(Fetcher fetcher, Workers workers) {}
 
-    public Receiver(Settings settings, Database database, Broker broker, Problems problems) {
+    public Receiver(Settings settings, @Nullable Database database, Broker broker, Problems problems) {
         this.settings = settings;
         this.database = database;
         this.broker = broker;
         this.problems = problems;
-        this.gate = new Gate(database.poolSize());
+        // One connection stays free, for decisions and for handlers that read through the pool.
+        this.connectionsMax = database == null ? 0 : Math.max(1, database.poolSize() - 1);
+        this.gate = new Gate(connectionsMax);
         this.upkeep = new Upkeep("pruning", 1, problems);
     }
 
@@ -55,28 +67,52 @@ public final class Receiver {
 
     private void startWithInbox(Listener listener, Listener.InTransaction handling, Attempts attempts) {
         Listener.Options options = listener.options();
+        Database database = Objects.requireNonNull(this.database);
         var inbox = new Inbox(database, listener);
         inbox.requireTables();
         Duration keep = settings.keepInbox();
         Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);
         var applier = new Applier(options, handling, attempts, database, inbox, problems);
         start(listener, applier::apply, inbox::mayBePartialOutage, attempts);
+        warnOnceOfSmallPool(options);
         upkeep.repeat("Deleting old key locks", Duration.ofSeconds(10), inbox::cleanKeyLocks);
         if (pruner != null) {
             upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
         }
     }
 
+    private void warnOnceOfSmallPool(Listener.Options added) {
+        boolean hasWarned = connectionsWanted > connectionsMax;
+        connectionsWanted += added.concurrency();
+        if (!hasWarned && connectionsWanted > connectionsMax) {
+            String text = "With %s, the listeners have a concurrency of %d, but the pool lets only %d run at once. "
+                    + "Topics take turns. Make the pool larger than the total concurrency, or lower that.";
+            Problems.LOG.log(Level.WARNING, text.formatted(added.name(), connectionsWanted, connectionsMax));
+        }
+    }
+
     private void start(
-            Listener listener,
-            Function<Received, Outcome> applier,
-            BooleanSupplier mayBePartialOutage,
-            Attempts attempts) {
+            Listener listener, Function<Call, Outcome> applier, BooleanSupplier mayBePartialOutage, Attempts attempts) {
         var workers = new Workers(listener, applier, mayBePartialOutage, attempts, gate, broker, problems);
         var fetcher = new Fetcher(listener.options(), broker, workers, problems);
         fetcher.start(settings.startup().failFast());
         workers.startRenewals();
         running.put(listener.options().name(), new Running(fetcher, workers));
+    }
+
+    public Health health() {
+        Map<String, String> current = problems.current();
+        boolean isLive = true;
+        for (var listener : running.entrySet()) {
+            if (listener.getValue().workers().isStuck()) {
+                isLive = false;
+                current.put("Handling " + listener.getKey(), STUCK);
+            }
+        }
+        Optional<Health.Handler> oldest = running.values().stream()
+                .flatMap(each -> each.workers().oldestHandler().stream())
+                .max(Comparator.comparing(Health.Handler::age));
+        return new Health(isLive, current, oldest);
     }
 
     /** Stops all listeners. New ones may start afterwards. */
@@ -93,6 +129,7 @@ public final class Receiver {
         workers.forEach(Workers::abort);
         Threads.await(() -> workers.stream().allMatch(Workers::hasSettled), Deadline.after(LAST_CALLS));
         running.clear();
+        connectionsWanted = 0;
         upkeep = new Upkeep("pruning", 1, problems);
     }
 }

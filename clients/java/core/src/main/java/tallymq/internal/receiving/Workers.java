@@ -2,15 +2,18 @@ package tallymq.internal.receiving;
 
 import java.time.Duration;
 import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Deadline;
+import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Threads;
@@ -22,13 +25,14 @@ final class Workers {
 
     private final Listener listener;
     private final Listener.Options options;
-    private final Function<Received, Outcome> applier;
+    private final Function<Call, Outcome> applier;
     private final BooleanSupplier mayBePartialOutage;
     private final Attempts attempts;
     private final Gate gate;
     private final Problems problems;
     private final ScheduledExecutorService timer;
     private final ExecutorService threads;
+    private final CallThreads calls;
     private final Backlog backlog;
     private final Leases leases;
     private final ParkedMessages parked;
@@ -38,7 +42,7 @@ final class Workers {
 
     Workers(
             Listener listener,
-            Function<Received, Outcome> applier,
+            Function<Call, Outcome> applier,
             BooleanSupplier mayBePartialOutage,
             Attempts attempts,
             Gate gate,
@@ -53,7 +57,8 @@ final class Workers {
         this.problems = problems;
         this.timer = broker.timer();
         this.threads = Threads.daemons(options.topic(), options.concurrency());
-        this.backlog = new Backlog(options.concurrency());
+        this.calls = new CallThreads(options);
+        this.backlog = new Backlog(calls::capacity);
         this.leases = new Leases(broker, options.lease(), problems);
         this.parked = new ParkedMessages(options, leases, timer, problems);
         this.failures = new FailureLog(options.group());
@@ -92,6 +97,15 @@ final class Workers {
         }
     }
 
+    /** Returns whether every worker waits for its abandoned calls. */
+    boolean isStuck() {
+        return calls.capacity() == 0;
+    }
+
+    Optional<Health.Handler> oldestHandler() {
+        return attempts.oldest();
+    }
+
     void stopBeginning() {
         backlog.close();
     }
@@ -110,6 +124,7 @@ final class Workers {
         List<Received> unfinished = backlog.running();
         attempts.stop();
         threads.shutdown();
+        calls.stop();
         leases.release(unfinished);
         if (renewals != null) {
             renewals.cancel(false);
@@ -126,7 +141,7 @@ final class Workers {
         }
         Gate.Pass pass;
         try {
-            pass = gate.enter(isSuspect, listener.handling() instanceof Listener.InTransaction, options.lease());
+            pass = gate.enter(isSuspect, listener.handling() instanceof Listener.InTransaction, options);
         } catch (InterruptedException byTheApplication) {
             threads.execute(() -> work(receipt, isSuspect));
             return;
@@ -140,18 +155,23 @@ final class Workers {
     }
 
     private void handle(Received message) {
+        if (backlog.isOverloaded()) {
+            leases.release(List.of(message)); // Calls were abandoned after it had been fetched.
+            return;
+        }
+        var call = new Call(message, listener.traces().apply(message));
         boolean isSuspect = message.raw().getSuspect();
         try {
             if (isSuspect) {
                 leases.beginAttempt(message);
             }
             long beganNanos = System.nanoTime();
-            Outcome outcome = listener.interceptors().isEmpty() ? applier.apply(message) : intercept(message);
+            Outcome outcome = calls.run(call, listener.interceptors().isEmpty() ? applier : this::intercept);
             if (!park(message, outcome, Duration.ofNanos(System.nanoTime() - beganNanos))) {
-                report(message, outcome);
+                report(call, outcome);
             }
         } catch (RuntimeException | Error error) {
-            report(message, new Outcome.Outage(error));
+            report(call, new Outcome.Outage(error));
         }
         if (isSuspect) {
             // If the next suspect killed the process before this outcome is stored, both would use an attempt.
@@ -160,11 +180,12 @@ final class Workers {
     }
 
     /** Watches the interceptors like a handler, because they too can hang, as on a lock. */
-    private Outcome intercept(Received message) {
-        Attempt attempt = attempts.begin(message);
+    private Outcome intercept(Call call) {
+        Attempt attempt = attempts.begin(call.message);
         try {
-            Outcome outcome =
-                    new Interception(listener.interceptors(), message, () -> applier.apply(message)).outcome();
+            // An interceptor may try again, but not once the message has moved on.
+            Supplier<Outcome> proceed = () -> call.hasEnded() ? Outcome.timedOut() : applier.apply(call);
+            Outcome outcome = new Interception(listener.interceptors(), call.message, proceed).outcome();
             return outcome instanceof Outcome.Failed failed && attempt.abortReason() == Attempt.Abort.SHUTDOWN
                     ? new Outcome.Outage(failed.error())
                     : outcome;
@@ -182,7 +203,8 @@ final class Workers {
                 && parked.park(message, outage.error(), tried);
     }
 
-    private void report(Received message, Outcome outcome) {
+    private void report(Call call, Outcome outcome) {
+        Received message = call.message;
         if (outcome instanceof Outcome.Outage outage) {
             backlog.pause(OUTAGE_PAUSE);
             leases.release(List.of(message));
@@ -192,7 +214,7 @@ final class Workers {
         problems.clear(activity);
         if (outcome instanceof Outcome.Failed failed) {
             leases.fail(message, failed.error());
-            failures.log(message, failed.error());
+            call.trace.logFailure(failed.error(), () -> failures.log(message, failed.error()));
         } else {
             leases.acknowledge(message);
         }

@@ -6,7 +6,6 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Set;
-import java.util.UUID;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
 import tallymq.TallyException;
@@ -23,9 +22,7 @@ import tallymq.internal.tables.Markers;
 import tallymq.internal.tables.RelayTable;
 import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
-import tallymq.v1.BrokerGrpc;
 import tallymq.v1.Message;
-import tallymq.v1.SendRequest;
 
 /**
  * Each publish prepares a half message and inserts its marker. The marker shares the fate of the rows around it,
@@ -39,7 +36,6 @@ public final class Sender {
 
     private final boolean relay;
     private final Database database;
-    private final Broker broker;
     private final Upkeep upkeep;
     private final Home home;
     private final Preparer preparer;
@@ -55,7 +51,6 @@ public final class Sender {
     public Sender(Settings settings, Database database, Broker broker, Problems problems) {
         this.relay = settings.relay();
         this.database = database;
-        this.broker = broker;
         upkeep = new Upkeep("upkeep", 2, problems);
         home = new Home(database, upkeep.executor());
         preparer = new Preparer(settings, broker, problems);
@@ -88,14 +83,6 @@ public final class Sender {
         for (List<Message> batch : WireMessages.batches(converted)) {
             prepare(transaction, sql, batch);
         }
-    }
-
-    /** Sends a message without a transaction. The request's id keeps a retry from storing it twice. */
-    public void send(Encoded encoded) {
-        var request = SendRequest.newBuilder()
-                .setRequestId(UUID.randomUUID().toString())
-                .addMessages(WireMessages.of(encoded, ""));
-        Broker.await(broker.startPublish(BrokerGrpc.getSendMethod(), request.build()));
     }
 
     private void prepare(Transaction transaction, Sql sql, List<Message> batch) throws SQLException {

@@ -6,6 +6,7 @@ import java.util.Map;
 import javax.sql.DataSource;
 import tallymq.TallyException;
 import tallymq.internal.common.Transaction;
+import tallymq.internal.common.Untraced;
 
 /** The application's pool. Only threads that hold no connection run the library's own transactions on it. */
 public final class Database {
@@ -28,7 +29,8 @@ public final class Database {
 
     public Database(DataSource pool) {
         this.pool = pool;
-        try (Connection connection = pool.getConnection()) {
+        try (var untraced = new Untraced();
+                Connection connection = pool.getConnection()) {
             String product = connection.getMetaData().getDatabaseProductName();
             isPostgres = product.equals("PostgreSQL");
             if (!isPostgres && !product.equals("MySQL") && !product.equals("MariaDB")) {
@@ -58,7 +60,8 @@ public final class Database {
 
     /** Commits a transaction at READ COMMITTED that waits at most a second for a lock. It fails on a replica. */
     public <T> T query(Query<T> query) {
-        try (Connection connection = pool.getConnection();
+        try (var untraced = new Untraced();
+                Connection connection = pool.getConnection();
                 Restore networkTimeout = limitSilence(connection);
                 var scope = new TransactionScope(connection)) {
             var sql = new Sql(connection, isPostgres);
@@ -94,7 +97,8 @@ public final class Database {
     private int tomcatPoolSize() {
         try {
             Class<?> type = Class.forName("org.apache.tomcat.jdbc.pool.PooledConnection");
-            try (Connection connection = pool.getConnection()) {
+            try (var untraced = new Untraced();
+                    Connection connection = pool.getConnection()) {
                 Object pooled = connection.unwrap(type);
                 if (type.isInstance(pooled)) {
                     Object properties = type.getMethod("getPoolProperties").invoke(pooled);
