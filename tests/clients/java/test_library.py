@@ -76,7 +76,7 @@ def assert_junit_passes(boot, classes, cluster, server, more_classes=None, **var
     ],
 )
 def test_the_situations_and_the_starter(cluster, boot, database, tmp_path):
-    classes = "Situations Starter Listener Aspect Pools Faults Mistakes Tenant"
+    classes = "Situations Starter Listener Aspect Pools Faults Mistakes Tenant Production"
     if boot == java.BOOT_4:
         # These do not depend on the database. Maven has run the first two under Boot 3.
         classes += " TestMode Interceptor Sending"

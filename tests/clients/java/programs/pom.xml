@@ -114,6 +114,15 @@
       <groupId>org.junit.platform</groupId>
       <artifactId>junit-platform-console</artifactId>
     </dependency>
+    <dependency>
+      <groupId>io.micrometer</groupId>
+      <artifactId>micrometer-tracing-bridge-otel</artifactId>
+    </dependency>
+    <dependency>
+      <groupId>net.ttddyy.observation</groupId>
+      <artifactId>datasource-micrometer</artifactId>
+      <version>1.1.2</version>
+    </dependency>
     <!-- The versions that rocketmq-spring 2.3.6 brings. -->
     <dependency>
       <groupId>com.google.protobuf</groupId>

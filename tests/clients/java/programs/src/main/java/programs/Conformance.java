@@ -1,15 +1,17 @@
 package programs;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
+import static programs.Protocol.JSON;
+import static programs.Protocol.emit;
 
-import com.google.gson.FieldNamingPolicy;
-import com.google.gson.Gson;
-import com.google.gson.GsonBuilder;
 import com.zaxxer.hikari.HikariDataSource;
+import io.micrometer.observation.ObservationRegistry;
 import java.io.IOException;
+import java.io.PrintStream;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
@@ -21,22 +23,23 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import org.springframework.beans.factory.annotation.Autowired;
+import org.springframework.context.ApplicationContext;
+import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.annotation.Transactional;
+import programs.Protocol.Body;
+import programs.Protocol.Command;
+import programs.Protocol.Start;
 import tallymq.Delivery;
+import tallymq.Message;
 import tallymq.RejectException;
 import tallymq.Subscription;
 import tallymq.Tally;
 import tallymq.TallyClient;
 import tallymq.TallyException;
-import tallymq.spring.TallyListener;
 
 /** The program of docs/conformance.md. Its argument is Spring's manager, "jdbc" or "jpa", or "plain" for the core. */
 public final class Conformance {
-    private static final Gson JSON = new GsonBuilder()
-            .setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES)
-            .create();
-
     private final Map<String, Script> open = new ConcurrentHashMap<>();
     private final AtomicInteger handlers = new AtomicInteger();
     private final String kind;
@@ -44,53 +47,35 @@ public final class Conformance {
     private volatile Tally tally;
     private AutoCloseable service;
     private Transactor transactor;
+    private Telemetry telemetry;
+    private boolean hasTimeLimit;
 
-    record Address(String kind, String host, int port, String user, String name) {
-        String url() {
-            return "jdbc:%s://%s:%d/%s?user=%s&sslmode=disable"
-                    .formatted(kind.replace("mysql", "mariadb"), host, port, name, user);
+    /** A hanging script stands for a call that ignores interrupts. */
+    record Script(String id, Thread thread, boolean hangs, BlockingQueue<Command> commands) {
+        Command next() throws InterruptedException {
+            while (true) {
+                try {
+                    return commands.take();
+                } catch (InterruptedException interrupted) {
+                    if (!hangs) {
+                        throw interrupted;
+                    }
+                }
+            }
         }
     }
-
-    record Start(
-            String node,
-            Address database,
-            String service,
-            String topic,
-            int workers,
-            int poolSize,
-            long leaseMs,
-            long checkAfterMs) {}
-
-    record Command(String command, String id, String sql, String topic, String key, String label) {}
-
-    record Body(String label) {}
-
-    record Script(String id, Thread thread, BlockingQueue<Command> commands) {}
 
     interface Transactor {
         void transact(TallyClient.Work<Exception> work) throws Exception;
     }
 
     static class SpringTransactor {
-        @Autowired
+        @Autowired(required = false)
         DataSource pool;
 
         @Transactional(rollbackFor = Exception.class)
         public void transact(TallyClient.Work<Exception> work) throws Exception {
             work.run(DataSourceUtils.getConnection(pool));
-        }
-    }
-
-    final class SpringHandler {
-        @Autowired
-        void setTally(Tally bean) {
-            tally = bean;
-        }
-
-        @TallyListener(topic = "${topic}")
-        void receive(Body body, Delivery delivery) throws Exception {
-            handle(DataSourceUtils.getConnection(pool), body, delivery);
         }
     }
 
@@ -103,6 +88,8 @@ public final class Conformance {
             error.printStackTrace();
             Runtime.getRuntime().halt(1);
         });
+        System.setOut(new PrintStream(System.out, true, UTF_8));
+        Telemetry.reportLogs();
         var program = new Conformance(args[0]);
         emit(Map.of("event", "hello", "lacks", List.of()));
         new Scanner(System.in, UTF_8).useDelimiter("\n").forEachRemaining(program::dispatch);
@@ -115,35 +102,38 @@ public final class Conformance {
         switch (command.command()) {
             case "start" -> start(JSON.fromJson(line, Start.class));
             case "stop" -> new Thread(this::stop).start();
-            case "begin" ->
-                register(command.id(), new Thread(() -> send(command.id())))
-                        .thread()
-                        .start();
+            case "begin" -> {
+                Thread thread = telemetry.request(command.traceparent(), () -> send(command.id()));
+                register(command.id(), thread, false);
+                thread.start();
+            }
+            case "send" -> {
+                Message message = Message.of(command.topic(), command.payload()).withKey(command.key());
+                call(command, () -> tally.sendWithoutTransaction(message));
+            }
+            case "read" -> call(command, () -> new JdbcTemplate(pool).execute("SELECT 1"));
+            case "health" -> emit(SpringService.health((ApplicationContext) service));
             case "cancel" -> script.ifPresent(found -> found.thread().interrupt());
             default -> script.ifPresent(found -> found.commands().add(command));
         }
     }
 
     private void start(Start settings) {
-        pool = Services.pool(settings.database().url(), settings.poolSize());
+        telemetry = new Telemetry();
+        hasTimeLimit = settings.handlerTimeoutMs() != null;
+        pool = settings.database() == null ? null : Services.pool(settings.database().url(), settings.poolSize());
         service = kind.equals("plain") ? startCore(settings) : startSpring(settings);
         emit(Map.of("event", "started"));
     }
 
     private AutoCloseable startSpring(Start settings) {
-        var context = Services.context(
-                pool,
-                kind.equals("jpa"),
-                "topic=" + settings.topic(),
-                "tallymq.nodes=" + settings.node(),
-                "tallymq.service=" + settings.service(),
-                "tallymq.check-after=" + settings.checkAfterMs(),
-                "tallymq.listener.lease=" + settings.leaseMs(),
-                "tallymq.listener.concurrency=" + settings.workers());
+        DataSource source = settings.tracing() ? telemetry.trace(pool) : pool;
+        var context = SpringService.context(settings, source, kind.equals("jpa"), (bean, fields, delivery) -> {
+            tally = bean; // A listener may run before the start has returned.
+            handle(source == null ? null : DataSourceUtils.getConnection(source), fields, delivery);
+        });
+        context.registerBean(ObservationRegistry.class, () -> telemetry.registry);
         context.register(SpringTransactor.class);
-        if (!settings.topic().isEmpty()) {
-            context.registerBean(SpringHandler.class, SpringHandler::new);
-        }
         context.refresh();
         tally = context.getBean(Tally.class);
         transactor = context.getBean(SpringTransactor.class)::transact;
@@ -162,10 +152,10 @@ public final class Conformance {
             var subscription = Subscription.to(settings.topic())
                     .concurrency(settings.workers())
                     .lease(Duration.ofMillis(settings.leaseMs()));
-            client.listen(
-                    subscription,
-                    (connection, delivery) -> handle(
-                            connection, JSON.fromJson(new String(delivery.body(), UTF_8), Body.class), delivery));
+            client.listen(subscription, (connection, delivery) -> {
+                Body body = JSON.fromJson(new String(delivery.body(), UTF_8), Body.class);
+                handle(connection, Map.of("label", body.label()), delivery);
+            });
         }
         return client;
     }
@@ -176,12 +166,14 @@ public final class Conformance {
         } catch (Exception error) {
             throw new IllegalStateException(error);
         }
-        pool.close();
+        if (pool != null) {
+            pool.close();
+        }
         emit(Map.of("event", "stopped"));
     }
 
-    private Script register(String id, Thread thread) {
-        return open.computeIfAbsent(id, unused -> new Script(id, thread, new LinkedBlockingQueue<>()));
+    private Script register(String id, Thread thread, boolean hangs) {
+        return open.computeIfAbsent(id, unused -> new Script(id, thread, hangs, new LinkedBlockingQueue<>()));
     }
 
     private void send(String id) {
@@ -199,16 +191,33 @@ public final class Conformance {
         }
     }
 
-    private void handle(Connection connection, Body body, Delivery delivery) throws Exception {
-        Script script = register("h" + handlers.incrementAndGet(), Thread.currentThread());
-        emit(Map.of("event", "handling", "id", script.id(), "label", body.label(), "attempt", delivery.attempt()));
+    private void call(Command command, Runnable work) {
+        Runnable reporting = () -> {
+            try {
+                work.run();
+                emit(Map.of("event", "ended", "id", command.id(), "outcome", "committed"));
+            } catch (RuntimeException error) {
+                emit(Map.of("event", "ended", "id", command.id(), "outcome", "unknown", "error", error.toString()));
+            }
+        };
+        telemetry.request(command.traceparent(), reporting).start();
+    }
+
+    private void handle(Connection connection, Map<String, Object> fields, Delivery delivery) throws Exception {
+        Script script = register("h" + handlers.incrementAndGet(), Thread.currentThread(), hasTimeLimit);
+        var event = new HashMap<>(fields);
+        event.put("event", "handling");
+        event.put("id", script.id());
+        event.put("attempt", delivery.attempt());
+        event.put("trace_id", Telemetry.traceId());
+        emit(event);
         play(connection, script);
     }
 
     private void play(Connection connection, Script script) throws Exception {
         Exception lastError = new IOException("the application failed");
         while (true) {
-            Command command = script.commands().take();
+            Command command = script.next();
             switch (command.command()) {
                 case "return" -> {
                     return;
@@ -238,9 +247,5 @@ public final class Conformance {
                 var statement = (other == null ? connection : other).createStatement()) {
             statement.execute(command.sql());
         }
-    }
-
-    private static void emit(Map<String, Object> event) {
-        System.out.println(JSON.toJson(event));
     }
 }

@@ -29,10 +29,14 @@ public final class Services {
         return pool;
     }
 
-    /** Returns a context that is not refreshed yet, with the JDBC or the JPA transaction manager. */
+    /** Returns a context that is not refreshed yet, with the JDBC or the JPA manager unless the pool is null. */
     public static AnnotationConfigApplicationContext context(DataSource pool, boolean jpa, String... properties) {
         var context = new AnnotationConfigApplicationContext();
         TestPropertyValues.of(properties).applyTo(context);
+        if (pool == null) {
+            context.register(TallyAutoConfiguration.class);
+            return context;
+        }
         context.registerBean(DataSource.class, () -> pool);
         context.registerBean(JdbcTemplate.class, () -> new JdbcTemplate(pool));
         if (jpa) {

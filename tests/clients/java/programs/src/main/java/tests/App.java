@@ -71,7 +71,7 @@ final class App implements AutoCloseable {
                 "tallymq.topics[0].name=" + name,
                 "tallymq.topics[0].order=key");
         TestPropertyValues.of(properties).applyTo(context);
-        db = new JdbcTemplate(pool);
+        db = pool == null ? null : new JdbcTemplate(pool);
     }
 
     App start(Class<?>... beans) {
@@ -111,7 +111,11 @@ final class App implements AutoCloseable {
     }
 
     String health() {
-        Object health = ReflectionTestUtils.invokeMethod(context.getBean("tallymqHealthIndicator"), "health");
+        return health("tallymq");
+    }
+
+    String health(String indicator) {
+        Object health = ReflectionTestUtils.invokeMethod(context.getBean(indicator + "HealthIndicator"), "health");
         return health.toString();
     }
 

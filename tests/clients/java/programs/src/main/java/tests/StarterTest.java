@@ -52,6 +52,9 @@ class StarterTest {
             tallymq.transaction-manager=two | 'two'
             spring.application.name=        | set tallymq.service
             topic=missing                   | UNKNOWN_TOPIC
+            tallymq.token-file=missing.key  | token-file cannot be read: missing.key
+            tallymq.listener.timeout=-1s    | timeout must be between
+            tallymq.mode=no-database        | set transactional = false
             """)
     void aWrongSettingStopsTheStart(String setting, String cause) {
         assertThatThrownBy(() -> new App(setting).start(App.Collector.class)).hasStackTraceContaining(cause);

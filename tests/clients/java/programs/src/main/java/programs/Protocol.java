@@ -1,0 +1,88 @@
+package programs;
+
+
+import com.google.gson.FieldNamingPolicy;
+import com.google.gson.Gson;
+import com.google.gson.GsonBuilder;
+import java.math.BigDecimal;
+import java.time.Instant;
+import java.util.List;
+import java.util.Map;
+
+/** The commands, payloads and events of docs/conformance.md. An absent field is null, 0 or false. */
+final class Protocol {
+    static final Gson JSON = new GsonBuilder()
+            .setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES)
+            .serializeNulls()
+            .create();
+
+    private Protocol() {}
+
+    record Address(String kind, String host, int port, String user, String name) {
+        String url() {
+            return "jdbc:%s://%s:%d/%s?user=%s&sslmode=disable"
+                    .formatted(kind.replace("mysql", "mariadb"), host, port, name, user);
+        }
+    }
+
+    record Tls(String ca, String certificate, String key) {}
+
+    record Start(
+            String node,
+            Address database,
+            String service,
+            String topic,
+            int workers,
+            int poolSize,
+            long leaseMs,
+            long checkAfterMs,
+            String otherTopic,
+            List<String> topics,
+            Tls tls,
+            String tokenFile,
+            Integer maxAttempts,
+            boolean everyOption,
+            Long timeoutMs,
+            Boolean circuitBreaker,
+            Boolean failFast,
+            String mode,
+            Long handlerTimeoutMs,
+            boolean tracing,
+            String payload) {}
+
+    record Command(
+            String command,
+            String id,
+            String sql,
+            String topic,
+            String key,
+            String label,
+            String text,
+            TextValues values,
+            String traceparent) {
+        Object payload() {
+            if (values != null) {
+                return values.parse();
+            }
+            return text != null ? text : new Body(label);
+        }
+    }
+
+    record Body(String label) {}
+
+    record Values(String name, long id, BigDecimal amount, Instant time) {
+        TextValues format() {
+            return new TextValues(name, Long.toString(id), amount.toPlainString(), time.toString());
+        }
+    }
+
+    record TextValues(String name, String id, String amount, String time) {
+        Values parse() {
+            return new Values(name, Long.parseLong(id), new BigDecimal(amount), Instant.parse(time));
+        }
+    }
+
+    static void emit(Map<String, Object> event) {
+        System.out.println(JSON.toJson(event));
+    }
+}
