@@ -127,9 +127,26 @@ def test_one_of_three_nodes_may_stop_but_not_two(program: Tallymq) -> None:
 
 def test_three_healthy_nodes_report_no_problem(program: Tallymq) -> None:
     data = healthy(program).data
-    assert data["checks"] == dict.fromkeys(CHECKS, "ok")
-    assert (data["healthy"], data["may_sleep"], data["findings"], data["spare_nodes"]) == (True, True, [], 1)
+    assert data["checks"] == dict.fromkeys(CHECKS, "ok") | {"certificates": "notice"}
+    (notice,) = data["findings"]
+    assert notice["message"].startswith("No node can sign certificates")
+    assert (data["healthy"], data["may_sleep"], data["spare_nodes"]) == (True, True, 1)
     assert (data["nodes"], data["nodes_answering"], data["shards"], data["shards_led"]) == (3, 3, 4, 4)
+
+
+def test_a_dry_run_of_set_zone_warns_and_changes_nothing(program: Tallymq) -> None:
+    healthy(program)
+    wait_for("the registry", lambda: all(node["stage"] for node in program("node", "list").data))
+    planned = program("node", "set-zone", "node-1 = a", "--dry-run")
+    assert "No zone is set for node-2, node-3" in planned.data["warnings"][0]
+    assert program("node", "show", "node-1").data["zone"] is None
+
+
+@pytest.mark.parametrize(("pairs", "error"), [("node-1 a", "is not NAME=ZONE"), ("node-1=a node-1=b", "two zones")])
+def test_set_zone_names_a_wrong_argument(program: Tallymq, pairs: str, error: str) -> None:
+    refused = program("node", "set-zone", *pairs.split())
+    assert refused.code == 2
+    assert error in refused.err
 
 
 def test_no_reachable_node_has_its_own_exit_code(bare_cli: Tallymq) -> None:

@@ -232,7 +232,8 @@ def chart_with_zones_and_issued_certificates(engine):
     wait_for_operations(engine)
     assert "No zone is set for tallymq-3" in engine.operator.shell("tallymq cluster health")
     engine.operator.shell("tallymq node set-zone tallymq-3=d --yes")
-    engine.operator.shell("tallymq cluster health -o json | jq -e '.findings == []'")
+    checks = json.loads(engine.operator.shell("tallymq cluster health -o json"))["checks"]
+    assert checks["zones"] == checks["certificates"] == "ok"
 
 
 def chart_restore_and_recovery(engine):
