@@ -3,7 +3,7 @@ import type { Problems } from "../common/problems.js";
 import { now } from "../common/time.js";
 import { Reject } from "../errors.js";
 import type { Transactions } from "../tables/database.js";
-import { type Horizons, InboxTables } from "../tables/inbox.js";
+import { type Horizons, InboxTables, type LockedKey } from "../tables/inbox.js";
 import { requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
 
@@ -35,6 +35,7 @@ interface Reading {
  */
 export class Inbox {
   readonly #tables: InboxTables;
+  readonly #lockedKeys = new WeakMap<Session, LockedKey>();
   #shared: { expiresAt: number; reading: Promise<Reading> } | undefined;
 
   constructor(
@@ -74,7 +75,11 @@ export class Inbox {
       if (await this.#tables.differs(db, message)) this.#warnOfDifference(message);
       return false;
     }
-    if (message.keyHash) refuseIfStale(message, await this.#tables.lockKey(db, message));
+    if (message.keyHash) {
+      const locked = await this.#tables.lockKey(db, message);
+      refuseIfStale(message, locked.highestToken);
+      this.#lockedKeys.set(db, locked);
+    }
     // After a long wait for a connection or a lock, only a new reading will do.
     const horizons = now() - earlier.beganAt < VALID_MS ? earlier.horizons : await this.#tables.horizons(db, true);
     // A message whose sender ran again for a repair may have been applied as its first copy.
@@ -84,12 +89,13 @@ export class Inbox {
   }
 
   /**
-   * Call this after the handler.
+   * Call this after the handler, with the session of `claim`.
    *
    * @throws StaleDelivery if pruning has merged a higher token of the key into its queue's watermark
    */
   async confirm(db: Session, message: Received): Promise<void> {
-    if (message.keyHash) refuseIfStale(message, await this.#tables.watermark(db, message.queue));
+    const locked = this.#lockedKeys.get(db);
+    if (locked) refuseIfStale(message, await this.#tables.watermark(db, locked, message.queue));
   }
 
   /** Stores a failed attempt's token, so that a paused consumer cannot apply what has become a dead letter. */

@@ -2,10 +2,17 @@ import type { Received } from "../broker/protocol.js";
 import { isDuplicateKey } from "./failures.js";
 import { awaitReplicaAtCommit } from "./markers.js";
 import { requireVisibleHorizons } from "./schema.js";
-import { type Fragment, type Session, sql } from "./sql.js";
+import { Fragment, type Session, sql } from "./sql.js";
 
 /** For each queue that was pruned, the time before which inbox rows may be gone. */
 export type Horizons = Map<number, number>;
+
+/** A key that the transaction has locked. */
+export interface LockedKey {
+  readonly highestToken: bigint;
+  /** The qualified name of tallymq_turn, which stays valid if a handler switches to another schema. */
+  readonly table: Fragment;
+}
 
 /** The rows of one group and topic in tallymq_inbox, tallymq_turn and tallymq_pruned. */
 export class InboxTables {
@@ -47,8 +54,8 @@ export class InboxTables {
       WHERE ${this.#row(db, outboxId)} AND queue_offset < 0 AND queue_offset <> ${db.number(derivedHash)}`);
   }
 
-  /** Locks the message's key, records its fencing token, and returns the key's highest token. */
-  async lockKey(db: Session, { keyHash, queue, fencingToken }: Received): Promise<bigint> {
+  /** Locks the message's key, and records its fencing token. */
+  async lockKey(db: Session, { keyHash, queue, fencingToken }: Received): Promise<LockedKey> {
     const token = db.number(fencingToken);
     const insert = sql`
       INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms)
@@ -58,18 +65,24 @@ export class InboxTables {
       changed_ms = CASE WHEN ${token} > tallymq_turn.token THEN ${db.clock} ELSE tallymq_turn.changed_ms END,
       token = GREATEST(tallymq_turn.token, ${token})`;
     if (!db.isPostgres) await db.run(sql`${insert} ON DUPLICATE KEY UPDATE ${raise}`);
-    const [highest = ""] = await db.row(
+    const ownSchema = db.isPostgres
+      ? sql`(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('tallymq_turn'))`
+      : sql`DATABASE()`;
+    const columns = sql`${db.text(sql`token`)} AS a, ${ownSchema} AS b`;
+    const [highest = "", schema = ""] = await db.row(
       db.isPostgres
-        ? sql`${insert} ON CONFLICT (consumer_group, topic, turn) DO UPDATE SET ${raise} RETURNING token::text`
-        : sql`SELECT CAST(token AS CHAR) FROM tallymq_turn WHERE ${this.#own()} AND turn = ${keyHash} FOR UPDATE`,
+        ? sql`${insert} ON CONFLICT (consumer_group, topic, turn) DO UPDATE SET ${raise} RETURNING ${columns}`
+        : sql`SELECT ${columns} FROM tallymq_turn WHERE ${this.#own()} AND turn = ${keyHash} FOR UPDATE`,
     );
-    return BigInt(highest);
+    // PostgreSQL has quoted the name already.
+    const quoted = db.isPostgres ? schema : `\`${schema.replaceAll("`", "``")}\``;
+    return { highestToken: BigInt(highest), table: new Fragment([`${quoted}.tallymq_turn`]) };
   }
 
   /** Returns the highest token of the queue's keys whose rows have been deleted. */
-  async watermark(db: Session, queue: number): Promise<bigint> {
+  async watermark(db: Session, { table }: LockedKey, queue: number): Promise<bigint> {
     const [token = "0"] = await db.row(
-      sql`SELECT ${db.text(sql`token`)} FROM tallymq_turn WHERE ${this.#own()} AND turn = ${`queue ${queue}`}`,
+      sql`SELECT ${db.text(sql`token`)} FROM ${table} WHERE ${this.#own()} AND turn = ${`queue ${queue}`}`,
     );
     return BigInt(token);
   }
