@@ -1,6 +1,10 @@
 import type { Adapter } from "./adapter.js";
 import { guardRunner, runnerOf } from "./typeorm-guard.js";
 
+const UNGUARDED_DRIZZLE =
+  "Under `transactionHost`, Drizzle's transactions bypass the adapter. A handler's write after its failure commits by " +
+  "itself, and a failed BEGIN costs a connection. To prevent both, pass `tx` to your services instead.";
+
 /** The `TransactionHost` of `@nestjs-cls/transactional`. */
 export interface TransactionHost {
   readonly tx: unknown;
@@ -18,6 +22,8 @@ export function joinHost<Tx>(adapter: Adapter<Tx>, host: TransactionHost): Adapt
   }
   return {
     poolSize: adapter.poolSize,
+    // Outside a transaction, `tx` is the ORM itself.
+    startWarning: "$client" in Object(host.tx) ? UNGUARDED_DRIZZLE : adapter.startWarning,
     query: (tx, statement) => adapter.query(tx, statement),
     transaction(work, isolation) {
       if (isolation) return adapter.transaction(work, isolation);
