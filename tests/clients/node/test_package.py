@@ -37,6 +37,8 @@ def test_the_adapters_and_the_client(database, tmp_path):
         cluster.start()
         for name in ("adapters", "client", "production"):
             assert_node_tests_pass(name, cluster, server)
+        if database is Postgres:
+            assert_node_tests_pass("nestjs", cluster, server)
         # Python can answer the checks of Node.js only if both name the database alike, through every ORM.
         with server.connect() as db, db.cursor() as cursor:
             stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
