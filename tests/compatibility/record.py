@@ -4,7 +4,18 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from tests.compatibility import directories, features, java_api, pipelines, purges, tables, tasks, time_steps, workflows
+from tests.compatibility import (
+    directories,
+    features,
+    java_api,
+    node_api,
+    pipelines,
+    purges,
+    tables,
+    tasks,
+    time_steps,
+    workflows,
+)
 from tests.compatibility.releases import RECORDINGS, export, run_python
 
 
@@ -16,6 +27,7 @@ def record_surface(code: dict[str, str], scratch: Path, output: Path) -> None:
 PARTS = {
     "surface": record_surface,
     "java-api": java_api.record,
+    "node-api": node_api.record,
     "directories": directories.record,
     "time-steps": time_steps.record,
     "purges": purges.record,

@@ -158,6 +158,8 @@ def _transactions(cli: NotingCli) -> None:
         gc.collect()
         cli.note("transaction check", third)
         cli.note("transaction show", third, until=lambda code, shown: code == 0 and shown["state"] == "committed")
+        halves.append(tally.prepare("orders", "half", key="d"))
+        cli.note("transaction rollback --yes --reason test --group shop")
 
 
 def _groups(cli: NotingCli) -> None:
