@@ -54,6 +54,9 @@ def a_renewed_certificate_is_used_for_the_next_connection(rig: Rig) -> None:
         account.renew_certificate("first")
         rig.start(lease_ms=LEASE_MS, **account.settings(with_key=False))
         expect_committed(rig.transfer("before"))
+        # A consumer that has never had a message may take a lost grant for a failed start.
+        rig.forward(rig.deliver("early"))
+        rig.drain(rig.forward)
         account.renew_certificate("second")
         expect_committed(rig.transfer("meanwhile"))
         rig.expect_agreement()
@@ -65,7 +68,7 @@ def a_renewed_certificate_is_used_for_the_next_connection(rig: Rig) -> None:
         expect_committed(rig.transfer("after"))
         rig.broker.send("received")
         rig.drain()
-        rig.expect_handled("before", "meanwhile", "after", "received")
+        rig.expect_handled("before", "early", "meanwhile", "after", "received")
 
 
 @scenario("grants")
