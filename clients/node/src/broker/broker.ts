@@ -7,6 +7,7 @@ import { untraced } from "../common/tracing.js";
 import { TallyError } from "../errors.js";
 import { Certificates } from "./certificates.js";
 import { CircuitBreaker, type FailureKind, type Permit } from "./circuit-breaker.js";
+import { LAYOUT_REJECTED, Layouts } from "./layouts.js";
 import { type Node, Nodes } from "./nodes.js";
 import { type Check, errorInfoOf, type Method, methods, type Reply, type Request } from "./protocol.js";
 import { type TokenSettings, Tokens } from "./tokens.js";
@@ -39,6 +40,7 @@ export class Broker {
   readonly #nodes: Nodes;
   readonly #tokens: Tokens;
   readonly #breaker: CircuitBreaker;
+  readonly #layouts: Layouts;
   readonly #closing = new AbortController();
   readonly #running = new Set<{ cancel(): void }>();
 
@@ -48,6 +50,7 @@ export class Broker {
     this.#nodes = new Nodes(settings.nodes, new Certificates(settings.tls, problems));
     // Longer than a probe can take, so that the circuit stays open from one probe to the next.
     this.#breaker = new CircuitBreaker(new Set(settings.nodes).size, 2 * settings.timeoutMs);
+    this.#layouts = new Layouts((topic) => this.call("GetLayout", { topic }), settings.timeoutMs);
     setMaxListeners(0, this.#closing.signal); // Each call that pauses listens to it.
   }
 
@@ -61,11 +64,14 @@ export class Broker {
     return this.#repeat(method, request, waitMs, signal);
   }
 
-  /** Makes a call for which the application waits. If the circuit is open, it throws synchronously and sends nothing. */
+  /**
+   * Makes a call for which the application waits. If the circuit is open, it throws synchronously and sends nothing.
+   * It puts layouts into `request`, so repeat that object with `call`.
+   */
   publish<M extends "Send" | "Prepare">(method: M, request: Request<M>, signal?: AbortSignal): Promise<Reply<M>> {
-    if (!this.#settings.circuitBreaker) return this.#repeat(method, request, 0, signal);
-    const permit = this.#breaker.begin();
-    return this.#repeat(method, request, 0, signal, permit).finally(() => this.#breaker.end(permit));
+    const permit = this.#settings.circuitBreaker ? this.#breaker.begin() : undefined;
+    const call = this.#layouts.place(request, () => this.#repeat(method, request, 0, signal, permit));
+    return permit ? call.finally(() => this.#breaker.end(permit)) : call;
   }
 
   /** Fails for an outage, and for a wrong address, certificate or token. It needs no grant. */
@@ -126,7 +132,7 @@ export class Broker {
         return reply as Reply<M>;
       } catch (cause) {
         if (this.#closing.signal.aborted || signal?.aborted) throw closed();
-        const { error, kind, retryAfterMs } = this.#failed(node, cause as ServiceError);
+        const { error, kind, retryAfterMs } = this.#failed(node, cause as ServiceError, retries > 0);
         if (permit) this.#breaker.noteFailure(node.address, kind);
         if (isTokenRejected(error) && newTokens++ < NEW_TOKENS_MAX) {
           const rejected = token;
@@ -173,7 +179,7 @@ export class Broker {
   }
 
   /** Translates a call's error, and drops the node or the token that may be its cause. */
-  #failed(node: Node, cause: ServiceError): Failure {
+  #failed(node: Node, cause: ServiceError, isRetry = false): Failure {
     const [trailer] = cause.metadata?.get("grpc-status-details-bin") ?? [];
     const info = Buffer.isBuffer(trailer) ? errorInfoOf(trailer) : undefined;
     const mayBeTheNode = CONNECTION_FAILURES.includes(cause.code);
@@ -185,6 +191,13 @@ export class Broker {
         kind: mayBeTheNode ? "unreachable" : "refused",
         retryAfterMs: 0,
       };
+    }
+    if (isRetry && info.reason === LAYOUT_REJECTED) {
+      // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
+      this.#nodes.leave(node, true);
+      const text = `OUTCOME_UNKNOWN: The broker at ${node.address} is too old for this retry. Finish the upgrade.`;
+      const error = new TallyError(text, { cause, code: "OUTCOME_UNKNOWN", retryable: true });
+      return { error, kind: "refused", retryAfterMs: 0 };
     }
     // Only the simple API puts the name into the text.
     const text = cause.details.includes(info.reason) ? cause.details : `${info.reason}: ${cause.details}`;

@@ -9,7 +9,7 @@ export type { PrepareTransactionRequest as PrepareRequest } from "../generated/t
 export type { ReceivedMessage__Output as Received } from "../generated/tallymq/v1/ReceivedMessage.js";
 export type { TransactionCheck__Output as Check } from "../generated/tallymq/v1/TransactionCheck.js";
 
-type Methods = Pick<BrokerDefinition, "Send" | "Prepare" | "Commit" | "Rollback" | "Checks"> &
+type Methods = Pick<BrokerDefinition, "GetLayout" | "Send" | "Prepare" | "Commit" | "Rollback" | "Checks"> &
   Pick<BrokerDefinition, "Receive" | "Ack" | "Nack" | "Release" | "Extend"> &
   Pick<AdminDefinition, "ListTopics" | "GetTopic" | "CreateTopic">;
 export type Method = keyof Methods;
