@@ -46,6 +46,7 @@ public final class Broker implements AutoCloseable {
     private final Settings.Cluster settings;
     private final Nodes nodes;
     private final CircuitBreaker breaker;
+    private final Layouts layouts;
     private final ScheduledExecutorService timer = Threads.daemons("timer", 1);
     private final Set<Call<?, ?>> running = ConcurrentHashMap.newKeySet();
 
@@ -56,6 +57,11 @@ public final class Broker implements AutoCloseable {
         // Longer than a probe can take, so that the circuit stays open from one probe to the next.
         Duration openFor = settings.timeout().multipliedBy(2);
         this.breaker = new CircuitBreaker(nodeCount, CircuitBreaker.UNREACHABLE_MIN, openFor);
+        this.layouts = new Layouts(this, settings.timeout());
+    }
+
+    public Layouts layouts() {
+        return layouts;
     }
 
     /** Returns an executor for tasks that never block. */
@@ -253,13 +259,24 @@ public final class Broker implements AutoCloseable {
             }
         }
 
+        private BrokerException translate(Nodes.Node node, Throwable cause, int retries) {
+            BrokerException error = nodes.failed(node, cause);
+            if (retries == 0 || !error.errorName().equals(Layouts.REJECTED)) {
+                return error;
+            }
+            // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
+            nodes.leave(node);
+            node.channel().enterIdle();
+            return BrokerException.tooOldForRetry(node.address(), error);
+        }
+
         private void finish(Nodes.Node node, Future<R> reply, int retries) {
             try {
                 if (!reply.isCancelled()) {
                     result.complete(Futures.getDone(reply));
                 }
             } catch (ExecutionException failed) {
-                BrokerException error = nodes.failed(node, Objects.requireNonNull(failed.getCause()));
+                BrokerException error = translate(node, Objects.requireNonNull(failed.getCause()), retries);
                 if (error.isUnauthenticated() && ++rejections <= TOKEN_CHANGES_MAX) {
                     timer.execute(() -> repeatWithNewToken(error, retries));
                     return;

@@ -37,6 +37,12 @@ final class BrokerException extends TallyException {
                 text.contains(info.getReason()) ? text : info.getReason() + ": " + text, cause, info);
     }
 
+    static BrokerException tooOldForRetry(String node, Throwable cause) {
+        var info = ErrorInfo.newBuilder().setReason("OUTCOME_UNKNOWN").putMetadata("retryable", "true");
+        String text = "OUTCOME_UNKNOWN: The broker at " + node + " is too old for this retry. Finish the upgrade.";
+        return new BrokerException(text, cause, info.build());
+    }
+
     private BrokerException(String text, Throwable cause, ErrorInfo info) {
         super(text, cause);
         code = Status.fromThrowable(cause).getCode();

@@ -71,11 +71,16 @@ final class Nodes implements AutoCloseable {
         return Objects.requireNonNull(current.get());
     }
 
+    /** Moves on to the next node, unless another call has done so. */
+    void leave(Node node) {
+        current.compareAndSet(node, all.get((all.indexOf(node) + 1) % all.size()));
+    }
+
     /** Translates the error of a call, and leaves the node if the node may be the cause. */
     BrokerException failed(Node node, Throwable cause) {
         var error = BrokerException.of(node.address(), cause);
         if (error.suggestsAnotherNode()) {
-            current.compareAndSet(node, all.get((all.indexOf(node) + 1) % all.size()));
+            leave(node);
             // Callers have their own backoff, and gRPC's would grow to two minutes.
             node.channel().resetConnectBackoff();
         }

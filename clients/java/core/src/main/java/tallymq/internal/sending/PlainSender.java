@@ -1,5 +1,6 @@
 package tallymq.internal.sending;
 
+import java.util.List;
 import java.util.UUID;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Encoded;
@@ -10,9 +11,11 @@ import tallymq.v1.SendRequest;
 public record PlainSender(Broker broker) {
     /** The request's id keeps a retry from storing the message twice. */
     public void send(Encoded encoded) {
-        var request = SendRequest.newBuilder()
-                .setRequestId(UUID.randomUUID().toString())
-                .addMessages(WireMessages.of(encoded, ""));
-        Broker.await(broker.startPublish(BrokerGrpc.getSendMethod(), request.build()));
+        broker.layouts().place(List.of(WireMessages.of(encoded, "")), placed -> {
+            var request = SendRequest.newBuilder()
+                    .setRequestId(UUID.randomUUID().toString())
+                    .addAllMessages(placed);
+            return Broker.await(broker.startPublish(BrokerGrpc.getSendMethod(), request.build()));
+        });
     }
 }

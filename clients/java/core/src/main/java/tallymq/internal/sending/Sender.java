@@ -10,6 +10,7 @@ import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.Future;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
+import tallymq.internal.broker.Layouts;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Problems;
@@ -38,6 +39,7 @@ public final class Sender {
     private final Database database;
     private final Upkeep upkeep;
     private final Home home;
+    private final Layouts layouts;
     private final Preparer preparer;
     private final MarkerCleaner cleaner;
     private final Decider ended;
@@ -53,6 +55,7 @@ public final class Sender {
         this.database = database;
         upkeep = new Upkeep("upkeep", 2, problems);
         home = new Home(database, upkeep.executor());
+        layouts = broker.layouts();
         preparer = new Preparer(settings, broker, problems);
         cleaner = new MarkerCleaner(database, broker, settings.service());
         var resolver = new Resolver(database, home, settings.service(), problems);
@@ -91,7 +94,8 @@ public final class Sender {
                     "The open transactions have " + HALVES_MAX + " publishes. Commit more often, or use publishAll.");
         }
         checks.notePrepare();
-        Half half = preparer.prepare(batch, home.idOf(sql));
+        String databaseId = home.idOf(sql);
+        Half half = layouts.place(batch, placed -> preparer.prepare(placed, databaseId));
         open.add(half.id());
         transaction.whenEnded(() -> {
             ended.submit(half);
