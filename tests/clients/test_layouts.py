@@ -1,0 +1,98 @@
+"""The libraries that give each call a request id use added shards, also while an older server is in use."""
+
+import itertools
+from contextlib import ExitStack
+
+import pytest
+
+from tallymq import Tally
+from tallymq.proto import broker_pb2_grpc
+from tests.compatibility.releases import export
+from tests.conformance.broker import Broker, label_of
+from tests.conformance.database import DIALECTS, Database
+from tests.conformance.faults import Link
+from tests.conformance.program import Program
+from tests.conformance.rig import Rig
+from tests.support import java, nodejs
+from tests.support.gateways import create_gateway
+from tests.support.nodes import Cluster
+from tests.support.tcp_proxy import HangUp, TcpProxy
+
+pytestmark = [pytest.mark.long, pytest.mark.needs_postgres, pytest.mark.needs_release]
+
+WITHOUT_LAYOUTS = "4e560561"
+"""The release 0.6.0."""
+COMMANDS = [
+    pytest.param(lambda: [*nodejs.program("conformance"), "driver"], marks=pytest.mark.needs_npm, id="node"),
+    pytest.param(
+        lambda: [*java.program("programs.Conformance"), "plain"],
+        marks=[pytest.mark.needs_java, pytest.mark.soak],
+        id="java",
+    ),
+]
+
+
+@pytest.fixture(params=COMMANDS)
+def rig(request, tmp_path):
+    """A client whose connections go by turns to a current node and to an old gateway, as through a load balancer."""
+    program = Program(request.param(), tmp_path / "program.log")
+    dialect = DIALECTS["postgresql"]
+    with ExitStack() as stack:
+        enter = stack.enter_context
+        cluster = enter(Cluster.create(tmp_path, 1, {"shards": 4}))
+        cluster.start()
+        (node,) = cluster.nodes
+        gateway = create_gateway(cluster)
+        gateway.environment = export(WITHOUT_LAYOUTS, tmp_path / "release")
+        enter(Cluster([gateway]))
+        gateway.start()
+        gateway.wait_ready()
+        database = enter(Database(dialect, enter(dialect.server()), "bank0"))
+        broker = Broker(enter(Tally(cluster.url)), broker_pb2_grpc.BrokerStub(enter(node.channel())), "shop")
+        balancer = enter(TcpProxy(node.client_address, gateway.client_address))
+        database_proxy = enter(TcpProxy(f"127.0.0.1:{database.server.port}"))
+        stack.callback(program.kill)
+        yield Rig(program, broker, database, Link(balancer), Link(database_proxy))
+
+
+def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_servers(rig):
+    broker = rig.broker
+    balancer = rig.broker_link.proxy
+    broker.admin.create_topic("clicks", queues=1)
+    broker.admin.update_topic("clicks", queues=4)
+    rig.start(topic="")
+    numbers = itertools.count()
+    labels = []
+
+    def publish(key=""):
+        sender = rig.program.begin(f"click-{next(numbers)}")
+        assert sender.run("publish", topic="clicks", key=key or sender.label, label=sender.label) is None
+        sender.send("return")
+        assert sender.outcome() == "committed"
+        labels.append(sender.label)
+
+    def uses_all_queues():
+        publish()
+        return len({each.queue for each in broker.stored("clicks")}) == 4
+
+    rig.wait_for("a message on each shard", uses_all_queues)
+    rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
+    moved_key = next(each.key for each in broker.stored("clicks") if each.queue)
+
+    def lose_the_reply(connection, is_request, chunk):
+        if connection == 1 and not is_request and broker.transactions("in_doubt"):
+            raise HangUp
+        return chunk
+
+    # The old gateway gets the retry, and would store it on the first shard. The library must go on to the node.
+    balancer.intercept = lose_the_reply
+    publish(moved_key)
+    assert balancer.accepted == 3
+
+    # A first attempt at the old gateway is repeated there without the layout.
+    balancer.cut()
+    rig.wait_for("a connection to the gateway", lambda: balancer.accepted == 4)
+    publish(moved_key)
+
+    rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
+    assert sorted(map(label_of, broker.stored("clicks"))) == sorted(labels)
