@@ -45,6 +45,13 @@ class ExtendedAdmin(Admin):
         return await self._histories(cluster, 0, None)
 
     @operation
+    async def has_keys(self, topic: str, queue: int, last: int) -> bool:
+        """Return whether one of a queue's `last` messages has a key. No body is decompressed."""
+        request = pb.BrowseRequest(topic=topic, queue=queue, from_end=last, records_max=last)
+        reply = await self._call(request, pb.BrowseReply, None)
+        return any(record.key for delivery in reply.deliveries for record in delivery.records.records)
+
+    @operation
     async def plan_purge(
         self, topic: str, before: datetime | None, since: datetime | None, *, delayed: bool
     ) -> PurgePlan:

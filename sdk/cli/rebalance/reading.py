@@ -10,11 +10,11 @@ from dataclasses import replace
 
 from tallymq._base.topics import QUEUES_MAX
 from tallymq.admin import Admin, Flows, Queue, Topic
+from tallymq.cli.admin import CommandAdmin
 from tallymq.cli.command import Run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.rebalance.model import METADATA_SHARD, ClusterLoad, Shard, TopicLoad
-from tallymq.proto import admin_pb2 as pb
 
 POLL_S = 0.5
 STALLED_S_MAX = 60.0
@@ -110,7 +110,9 @@ def _queues(admin: Admin, name: str) -> tuple[Queue, ...]:
     return status.queues
 
 
-def _busy_topic(admin: Admin, topic: Topic, rate: float, earlier: Sequence[Queue], groups: set[str]) -> TopicLoad:
+def _busy_topic(
+    admin: CommandAdmin, topic: Topic, rate: float, earlier: Sequence[Queue], groups: set[str]
+) -> TopicLoad:
     queues = _queues(admin, topic.name)
     starts = {queue.queue: queue.next_offset for queue in earlier}
     stored = tuple(max(queue.next_offset - starts.get(queue.queue, 0), 0) for queue in queues)
@@ -140,16 +142,9 @@ def skips_a_leader(queues: Sequence[Queue], stored: int) -> bool:
     return stored * len(skipped) / len(queues) >= EXPECTED_MESSAGES_MIN
 
 
-def _has_keys(admin: Admin, name: str, queues: Sequence[Queue]) -> bool:
+def _has_keys(admin: CommandAdmin, name: str, queues: Sequence[Queue]) -> bool:
     filled = [queue for queue in queues if queue.next_offset > queue.first_offset]
-    for queue in filled:
-        count = min(KEY_SAMPLE // len(filled), BROWSED_MAX)
-        # `browse_messages` would decompress the bodies.
-        request = pb.BrowseRequest(topic=name, queue=queue.queue, from_end=count, records_max=count)
-        deliveries = admin.call(request, pb.BrowseReply).deliveries
-        if any(record.key for delivery in deliveries for record in delivery.records.records):
-            return True
-    return False
+    return any(admin.has_keys(name, each.queue, min(KEY_SAMPLE // len(filled), BROWSED_MAX)) for each in filled)
 
 
 def _topic_obstacle(topic: Topic, queues: Sequence[Queue]) -> str:
