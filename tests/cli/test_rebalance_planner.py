@@ -47,6 +47,19 @@ def test_an_idle_cluster_gets_its_shards():
     assert "too little traffic" in notes_for(grown_to(9))
 
 
+@pytest.mark.parametrize("topics", [(), (CLICKS,)])
+def test_no_shards_are_added_where_the_present_ones_suffice(topics):
+    plan = make_plan(grown_to(6, *topics, shard_count=13))
+    assert len(plan.after.shards) == 13
+    assert plan.after.overloaded(0.2) == []
+
+
+def test_shards_are_added_if_the_nodes_cannot_share_the_present_ones_evenly():
+    plan = make_plan(grown_to(6, CLICKS, shard_count=8))
+    assert len(plan.after.shards) == 19
+    assert plan.after.overloaded(0.2) == []
+
+
 def test_a_single_node_is_left_alone():
     assert make_plan(grown_to(1, CLICKS)).is_empty
 

@@ -52,7 +52,16 @@ def make_plan(cluster: ClusterLoad) -> Plan:
 
 
 def _improved(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
-    cluster = _with_enough_shards(cluster)
+    # Shards cannot be removed again, so they are added only if the present ones do not suffice.
+    if len(cluster.shards) > len(cluster.nodes):
+        balanced = _balanced(cluster, tolerance)
+        if not balanced.overloaded(tolerance):
+            return balanced
+    return _balanced(_with_enough_shards(cluster), tolerance)
+
+
+def _balanced(cluster: ClusterLoad, tolerance: float) -> ClusterLoad:
+    """Place leaders and add queues, on the shards that there are."""
     while True:
         # Leaders come first, because queues cannot be removed again.
         cluster = cluster.with_leaders(place_leaders(cluster, tolerance))
