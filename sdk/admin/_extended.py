@@ -45,9 +45,9 @@ class ExtendedAdmin(Admin):
         return await self._histories(cluster, 0, None)
 
     @operation
-    async def has_keys(self, topic: str, queue: int, last: int) -> bool:
-        """Return whether one of a queue's `last` messages has a key. No body is decompressed."""
-        request = pb.BrowseRequest(topic=topic, queue=queue, from_end=last, records_max=last)
+    async def has_keys(self, topic: str, queue: int, offset: int, count: int) -> bool:
+        """Return whether one of up to `count` messages from `offset` on has a key. No body is decompressed."""
+        request = pb.BrowseRequest(topic=topic, queue=queue, offset=offset, records_max=count)
         reply = await self._call(request, pb.BrowseReply, None)
         return any(record.key for delivery in reply.deliveries for record in delivery.records.records)
 

@@ -8,6 +8,7 @@ import pytest
 from tallymq import Tally
 from tallymq.cli.rebalance import command, reading
 from tallymq.cli.rebalance.planner import make_plan
+from tallymq.proto import broker_pb2, broker_pb2_grpc
 from tests.support.operating import END_S, operating
 
 pytestmark = pytest.mark.long
@@ -45,6 +46,7 @@ def test_an_interrupted_run_is_completed_by_the_next_and_a_third_changes_nothing
         planned = run_with_traffic("--dry-run")
         assert "1. The cluster grows from 2 to 4 shards.\n2. Topic clicks grows from 4 to 16 queues." in planned.out
         assert "SHARE BEFORE" in planned.out
+        assert "A sample of the messages of clicks shows no key." in planned.out
         assert "pass --yes" in run_with_traffic().err
         assert len(tally.admin.cluster_status().shards) == 2
 
@@ -104,6 +106,16 @@ def test_a_topic_that_more_queues_would_change_is_left_alone(cluster, topic, obs
         tally.admin.create_topic(name, **options)
         tally.publish(name, "body", key=key)
     assert obstacle in obstacle_of(name)
+
+
+def test_a_key_is_found_behind_many_later_messages_without_one(cluster, topic, obstacle_of):
+    name = f"{topic}-other"
+    with Tally(cluster.url) as tally, cluster.nodes[0].channel() as channel:
+        tally.admin.create_topic(name, queues=1)
+        tally.publish(name, "body", key="account-1")
+        later = broker_pb2.SendRequest(messages=[broker_pb2.Message(topic=name)] * 1_000)
+        broker_pb2_grpc.BrokerStub(channel).Send(later, timeout=END_S)
+    assert "have keys" in obstacle_of(name)
 
 
 def test_a_topic_with_a_rate_limit_or_without_visible_messages_is_left_alone(cluster, node, topic, obstacle_of):

@@ -121,6 +121,8 @@ def _print_plan(printer: Printer, plan: Plan) -> None:
     steps = _steps(plan)
     notes = list(limitations(plan.after))
     if plan.grown_topics:
+        names = ", ".join(topic.name for _, topic in plan.grown_topics)
+        notes.append(f"A sample of the messages of {names} shows no key. A key that it has missed may change queues.")
         notes.append(f"The shares assume that senders use the added queues. {FIXED_SENDERS}")
     nodes: list[Item] = [
         {"node": node, "share_before": round(plan.before.shares.get(node, 0.0), 3), "share_after": round(share, 3)}

@@ -22,9 +22,9 @@ SAMPLE_S = 10.0
 BUSY_RATE_MIN = 10
 """Messages per second. A cluster with fewer counts as idle."""
 BUSY_TOPICS_MAX = 100
-KEY_SAMPLE = 4_000
-"""How many of a topic's latest messages are searched for a key."""
-BROWSED_MAX = 1_000
+KEY_SAMPLES = 40
+"""At how many places a topic is searched for a key. Each queue has at least two: its start and its end."""
+KEY_SAMPLE_MESSAGES = 100
 EXPECTED_MESSAGES_MIN = 20
 """A node that should have got this many messages and got none was not just unlucky."""
 
@@ -143,8 +143,19 @@ def skips_a_leader(queues: Sequence[Queue], stored: int) -> bool:
 
 
 def _has_keys(admin: CommandAdmin, name: str, queues: Sequence[Queue]) -> bool:
+    """Sample all that a topic retains, because its latest messages may span less than a second."""
     filled = [queue for queue in queues if queue.next_offset > queue.first_offset]
-    return any(admin.has_keys(name, each.queue, min(KEY_SAMPLE // len(filled), BROWSED_MAX)) for each in filled)
+    for queue in filled:
+        for offset in _sample_offsets(queue, max(KEY_SAMPLES // len(filled), 2)):
+            if admin.has_keys(name, queue.queue, offset, KEY_SAMPLE_MESSAGES):
+                return True
+    return False
+
+
+def _sample_offsets(queue: Queue, count: int) -> list[int]:
+    """Return where up to `count` evenly spaced samples begin, the latest first."""
+    span = max(queue.next_offset - queue.first_offset - KEY_SAMPLE_MESSAGES, 0)
+    return sorted({queue.first_offset + span * number // (count - 1) for number in range(count)}, reverse=True)
 
 
 def _topic_obstacle(topic: Topic, queues: Sequence[Queue]) -> str:
