@@ -15,7 +15,8 @@ type TopicOptions struct {
 	OrderedByKey bool
 	// Priority delivers messages with a higher Message.Priority first. It excludes OrderedByKey.
 	Priority bool
-	// Queues is 1 to 1,024, and 4 by default. With Priority it is the number for each priority, and 1 by default.
+	// Queues is 1 to 1,024, by default 4 or the server's default_queues.
+	// With Priority it is the number for each priority, and 1 by default.
 	Queues int
 	// Spread places the queues on different shards.
 	Spread bool

@@ -343,7 +343,8 @@ class Registry(ABC):
 
         Args:
             name: The topic.
-            queues: The number of queues, 1 to 1,024 (default 4). With `priority`, the number per priority (default 1).
+            queues: The number of queues, 1 to 1,024 (default 4, or the server's `default_queues`).
+                With `priority`, the number per priority (default 1).
             order: "key" delivers the messages of each key in order.
             priority: Deliver messages with a higher `priority=` first. It cannot be combined with `order`.
             retention: How long messages are kept at least. By default 7 days.

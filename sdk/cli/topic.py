@@ -165,9 +165,12 @@ def create(
         if failure.name == Error.UPGRADE_UNFINISHED and IGNORED in failure.message:
             raise Failure(Exit.PARTLY_DONE, f"Topic {failure.message}") from failure
         if failure.name == Error.TOPIC_EXISTS:
-            asked["queue_count"] = queues or (1 if priority else QUEUES_DEFAULT)
             with contextlib.suppress(Failure):
-                if differences := _differences(run.reader.describe_topic(name).topic, asked):
+                found = run.reader.describe_topic(name).topic
+                # A server with `default_queues` accepts any number, so blame the default only if nothing else differs.
+                if not queues and not _differences(found, {"order": order, "priority": priority}):
+                    asked["queue_count"] = 1 if priority else QUEUES_DEFAULT
+                if differences := _differences(found, asked):
                     failure.message = f"Topic {name} exists with other settings: {differences}."
         raise
     if differences := _differences(made, asked):

@@ -95,12 +95,22 @@ def test_create_reports_how_an_existing_topic_differs_and_succeeds(
     assert (done.code, done.data, done.err) == (0, TOPIC_JSON, remark)
 
 
-def test_create_names_the_queues_and_order_that_conflict(tallymq: Tallymq, server: Canned) -> None:
+@pytest.mark.parametrize(
+    ("options", "conflict"),
+    [
+        ("--queues 4 --order key", "--queues is 2, not 4; --order is none, not key"),
+        ("--order key", "--order is none, not key"),
+        ("", "--queues is 2, not 4"),
+    ],
+)
+def test_create_names_the_queues_and_order_that_conflict(
+    tallymq: Tallymq, server: Canned, options: str, conflict: str
+) -> None:
     server.will("CreateTopic", Refuse("TOPIC_EXISTS"))
     server.will("GetTopic", admin.GetTopicReply(topic=replies.topic()))
-    refused = tallymq("topic", "create", "transfers", "--order", "key")
+    refused = tallymq("topic", "create", "transfers", *options.split())
     assert refused.code == 4
-    assert "exists with other settings: --queues is 2, not 4; --order is none, not key." in refused.err
+    assert f"exists with other settings: {conflict}." in refused.err
 
 
 def test_show_says_which_shards_are_left_out(tallymq: Tallymq, server: Canned) -> None:

@@ -1373,7 +1373,7 @@ type CreateTopicRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name. [name, 1 to 255 bytes]
 	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	// The number of queues; 0 = 4. With settings.priority, the number per priority: at most 102; 0 = 1.
+	// The number of queues; 0 = default_queues or 4. With settings.priority, the number per priority: at most 102; 0 = 1.
 	// [queues, 0 to 1,024]
 	QueueCount uint32 `protobuf:"varint,2,opt,name=queue_count,json=queueCount,proto3" json:"queue_count,omitempty"`
 	// The settings.
