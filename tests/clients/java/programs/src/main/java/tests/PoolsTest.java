@@ -2,6 +2,7 @@ package tests;
 
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
+import static org.assertj.core.api.Assertions.catchThrowable;
 
 import com.alibaba.druid.filter.Filter;
 import com.alibaba.druid.filter.FilterAdapter;
@@ -15,14 +16,18 @@ import com.alibaba.druid.wall.spi.PGWallProvider;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
 import javax.sql.DataSource;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 import org.springframework.beans.BeanWrapperImpl;
+import org.springframework.jdbc.core.JdbcTemplate;
+import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.test.util.ReflectionTestUtils;
 import org.springframework.transaction.annotation.Transactional;
@@ -46,6 +51,9 @@ class PoolsTest {
         DataSource pool = type.getConstructor().newInstance();
         String driver = DriverManager.getDriver(App.URL).getClass().getName();
         new BeanWrapperImpl(pool).setPropertyValues(Map.of(url, App.URL, size, 3, "driverClassName", driver));
+        if (pool instanceof org.apache.tomcat.jdbc.pool.DataSource tomcat) {
+            tomcat.setTestOnBorrow(true); // As Spring Boot does.
+        }
         try (App app = new App(pool, false).start(App.Collector.class)) {
             app.send(app.message("A"));
             assertThat(app.drain()).isEqualTo("A");
@@ -53,8 +61,32 @@ class PoolsTest {
             assertThat(new Database(new LazyConnectionDataSourceProxy(pool)).poolSize())
                     .as("behind a proxy")
                     .isEqualTo(3);
+            assertThatAHungHandlerLosesItsTransaction(app, pool);
         } finally {
             ReflectionTestUtils.invokeMethod(pool, "close");
+        }
+    }
+
+    private static void assertThatAHungHandlerLosesItsTransaction(App app, DataSource pool) throws Exception {
+        var db = new JdbcTemplate(new DriverManagerDataSource(App.URL));
+        db.execute("CREATE TABLE " + app.name + " (attempt INT)");
+        var woken = new CompletableFuture<Boolean>();
+        var subscription = Subscription.to(app.name)
+                .timeout(Duration.ofMillis(500))
+                .retries(0, Duration.ofMillis(10), Duration.ZERO);
+        try (TallyClient client = TallyClient.builder(app.name, pool).nodes(App.NODES).build()) {
+            client.listen(subscription, (connection, delivery) -> {
+                connection.createStatement().execute("INSERT INTO " + app.name + " VALUES (" + delivery.attempt() + ")");
+                if (delivery.attempt() == 1) {
+                    // The first message ignores its interrupt, and the second returns as if it had succeeded.
+                    catchThrowable(delivery.body()[0] == 'A' ? woken::join : woken::get);
+                }
+            });
+            String query = "SELECT attempt FROM " + app.name;
+            App.await("both messages", () -> db.queryForList(query).size() >= 2);
+            assertThat(db.queryForList(query, Integer.class)).hasSize(2).doesNotContain(1);
+        } finally {
+            woken.complete(true);
         }
     }
 
