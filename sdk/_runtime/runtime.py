@@ -237,13 +237,17 @@ class Runtime:
                 if spec.source is not None and self._closing is None:
                     self._upkeep.add(spec.source, spec.group, spec.topic)
         self._has_started = True
-        if not (self._has_streams or self._broker_watch or self._closing) and self.cluster.settings.transport.has_nodes:
+        has_nodes = self.cluster.settings.transport.has_nodes
+        if self._watches_broker and has_nodes and not (self._broker_watch or self._closing):
             self._broker_watch = asyncio.create_task(watch_broker(self.cluster.routes))
 
     @property
-    def _has_streams(self) -> bool:
-        """Whether a check session or a consumer would report an outage of the broker."""
-        return self._sessions is not None or bool(self._started)
+    def _watches_broker(self) -> bool:
+        """Whether health must notice an outage that no check session or consumer would report.
+
+        By default a client that only publishes stays ready, so that its web server keeps getting requests.
+        """
+        return not self._registry.settings.fail_fast and self._sessions is None and not self._started
 
     def _share_pools(self) -> None:
         """Give each pool of a known size a queue, and tell it of its handlers."""
@@ -265,7 +269,7 @@ class Runtime:
             parts.append(NOT_STARTED)
         if self._sessions is not None and not self._sessions.is_open:
             parts.append(NO_SESSION)
-        if not self._has_streams and self.cluster.routes.unreachable_since is not None:
+        if self._watches_broker and self.cluster.routes.unreachable_since is not None:
             parts.append(NO_BROKER)
         return combined(parts)
 

@@ -48,11 +48,19 @@ def test_without_an_outage_start_still_raises_for_a_mistake(monkeypatch):
             tally.start()
 
 
+def test_by_default_a_client_that_only_publishes_stays_ready(memory_broker):
+    with Tally(memory_broker.url) as tally, memory_broker.unreachable():
+        tally.start()
+        with pytest.raises(Unavailable):
+            tally.publish("t", "x", timeout_s=0.2)
+        assert tally.health().is_ready
+
+
 @pytest.mark.long
 def test_an_idle_sender_notices_outages_and_their_end(cluster, monkeypatch):
     monkeypatch.setattr(health, "RETRY_S", 0.05)
     port = free_port()
-    with Tally(f"tally://127.0.0.1:{port}") as tally:
+    with Tally(f"tally://127.0.0.1:{port}", fail_fast=False) as tally:
         tally.start()
         for _outage in range(2):
             problems = wait_for("the outage", lambda: tally.health().problems)
