@@ -13,17 +13,20 @@ from contextvars import ContextVar
 from typing import Any
 
 from sqlalchemy import event
-from sqlalchemy.engine import Connection
-from sqlalchemy.orm import Session, SessionTransaction
+from sqlalchemy.engine import Connection, RootTransaction
+from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
 from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db.guard import current_guards
 from tallymq._runtime import immediate
+from tallymq._sqlalchemy.events import has_changes, note_changes
 from tallymq._sqlalchemy.scoped import USED_AT
 
 bound_classes: weakref.WeakSet[type] = weakref.WeakSet()
 
 _begun: ContextVar[tuple[weakref.ref[SessionTransaction], ...]] = ContextVar("tallymq bound transactions", default=())
+_after_commit: weakref.WeakKeyDictionary[Session, weakref.WeakSet[RootTransaction]] = weakref.WeakKeyDictionary()
+"""For each bound session that has committed, the database transactions that it has begun by itself since."""
 _BEGUN_AT = "tallymq begun in a handler"
 """A key of session.info: the line at which a handler began a transaction of a session that is not its own."""
 _SECOND_SESSION = (
@@ -37,7 +40,32 @@ def _open_transactions() -> list[SessionTransaction]:
     return [transaction for each in _begun.get() if (transaction := each()) and transaction.is_active]
 
 
-immediate.in_transaction.append(_open_transactions)
+def _may_be_reload(transaction: SessionTransaction) -> bool:
+    """After a commit, reading an expired attribute begins a transaction, as in `cancel(order.reminder_id)`."""
+    return transaction.origin is SessionTransactionOrigin.AUTOBEGIN and transaction.session in _after_commit
+
+
+def _has_work(transaction: SessionTransaction) -> bool:
+    if not _may_be_reload(transaction):
+        return True
+    session = transaction.session
+    return bool(session.new or session.dirty or session.deleted) or any(map(has_changes, _after_commit[session]))
+
+
+immediate.in_transaction.append(lambda: any(map(_has_work, _open_transactions())))
+
+
+@event.listens_for(Session, "after_commit")
+def _note_commit(session: Session) -> None:
+    if _is_bound(session) and not session.in_nested_transaction():
+        _after_commit[session] = weakref.WeakSet()
+
+
+@event.listens_for(Session, "after_begin")
+def _watch_for_changes(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    if _may_be_reload(transaction) and (begun := connection.get_transaction()) is not None:
+        note_changes(connection)
+        _after_commit[session].add(begun)
 
 
 # Both events, because a web framework may create the transaction in one context and run its statements in another.

@@ -201,7 +201,7 @@ def is_inside(connection: BaseDatabaseWrapper) -> bool:
 
 
 immediate.in_transaction.append(
-    lambda: settings.configured and any(each.in_atomic_block for each in connections.all(initialized_only=True))
+    lambda: settings.configured and any(map(blocks_of_program, connections.all(initialized_only=True)))
 )
 
 

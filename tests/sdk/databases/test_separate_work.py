@@ -1,5 +1,6 @@
 """Work that looks like a part of a transaction, but takes effect by itself, gets one warning for each line."""
 
+import unittest
 from datetime import timedelta
 
 import pytest
@@ -28,6 +29,17 @@ async def test_a_plain_publish_warns_only_while_a_bound_session_has_a_transactio
     assert "publishes to inside" in caplog.text
 
 
+async def test_after_a_commit_only_a_write_renews_the_warning(kit, memory_broker, caplog):
+    async with Running(client(kit, memory_broker), kit) as tally, entered(kit.sessions()) as session:
+        await done(session.commit())
+        await done(kit.run(session, "SELECT 1"))
+        await done(tally.publish("reloaded", 1))
+        assert not warned_files(caplog, "at once")
+        await done(kit.run(session, SUBTRACT))
+        await done(tally.publish("written", 1))
+    assert "publishes to written" in caplog.text
+
+
 @pytest.mark.parametrize("is_block", [True, False])
 async def test_cancel_warns_in_a_bound_session_and_in_a_block(kit, memory_broker, caplog, is_block):
     async with Running(client(kit, memory_broker), kit) as tally:
@@ -47,6 +59,19 @@ def test_cancel_warns_in_djangos_own_block(django_bank, caplog):
     with transaction.atomic():
         django_bank.tally.cancel(receipt.id)
     assert warned_files(caplog, "cancels") == [__file__]
+
+
+@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
+def test_the_block_of_djangos_test_case_causes_no_warning(django_bank, caplog):
+    from django.test import TestCase
+
+    class Publishing(TestCase):
+        def test(self):
+            django_bank.tally.publish("out", 1)
+
+    result = unittest.TestSuite([Publishing("test")]).run(unittest.TestResult())
+    assert result.errors == []
+    assert not warned_files(caplog, "at once")
 
 
 @pytest.mark.parametrize("is_bound", [True, False])
