@@ -69,6 +69,8 @@ class ConsumerSpec:
     prefetch: int | None = None
     timeout_s: float | None = None
     """How long one call of the handler may take."""
+    abandon_after_s: float | None = None
+    """How long an async handler may go on after its cancellation; None for no limit."""
     async_inbox: bool = False
     """Whether the handler decorates an async function and has an async inbox, which needs the event loop."""
     async_client: bool = False
@@ -100,6 +102,13 @@ class ConsumerSpec:
         """Whether the handler is called on the event loop, and not in a thread."""
         return self.async_inbox or is_async(self.handler)
 
+    @property
+    def abandon_at_s(self) -> float | None:
+        """The age at which the worker leaves a call behind; None if it never does."""
+        if self.timeout_s is None or not self.is_async:
+            return self.timeout_s
+        return None if self.abandon_after_s is None else self.timeout_s + self.abandon_after_s
+
 
 class HandlerExited(Exception):
     """A handler raised a BaseException such as SystemExit, which would stop the event loop. The attempt fails."""
@@ -118,7 +127,7 @@ class Worker:
         self._name = f"tallymq-{spec.topic}-{number}"
         self._thread, self._inbox = self._new_resources()
         self._task: time_limit.HandlerTask | None = None
-        """Where an async handler with a time limit runs, so that the worker can go on without it."""
+        """Where an async handler with `abandon_after_s` runs, so that the worker can go on without it."""
         self._abandoned: set[asyncio.Future[None]] = set()
         """Threads and tasks that are still in a call that timed out."""
         self._call = Call(())
@@ -138,7 +147,7 @@ class Worker:
             is_async=spec.is_async,
             takes_lists=spec.takes_lists,
             read_ahead=None if spec.interceptor is None else spec.interceptor.read_ahead,
-            has_time_limit=spec.timeout_s is not None,
+            may_be_abandoned=spec.abandon_at_s is not None,
         )
 
     @property
@@ -237,8 +246,8 @@ class Worker:
             if self._thread is not None:
                 result = self._start_call(call, self._thread, asyncio.get_running_loop())
                 return await self._wait_for_call(call, result, self._spec.timeout_s)
-            if self._spec.timeout_s is not None:
-                return await self._call_in_task(call, self._spec.timeout_s)
+            if (abandon_at_s := self._spec.abandon_at_s) is not None:
+                return await self._call_in_task(call, abandon_at_s)
             return await self._call_async(call, self._inbox)
         except asyncio.CancelledError as error:
             _fail_unless_cancelling(error)
@@ -262,7 +271,7 @@ class Worker:
             raise HandlerExited(describe_error(error)) from error
         return True
 
-    async def _call_in_task(self, call: Call, timeout_s: float) -> bool:
+    async def _call_in_task(self, call: Call, abandon_at_s: float) -> bool:
         if self._task is None or self._task.task.done():
             self._task = time_limit.HandlerTask()
         runner = self._task
@@ -284,7 +293,7 @@ class Worker:
 
         runner.start(run)
         try:
-            return await self._wait_for_call(call, result, timeout_s + time_limit.CANCEL_S)
+            return await self._wait_for_call(call, result, abandon_at_s)
         except asyncio.CancelledError:
             # The message may be released only once its handler has ended.
             runner.end()
@@ -415,7 +424,7 @@ class Worker:
         call.begin()
         try:
             async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                value = await finish(await result)
+                return await finish(await result)
         except TimeoutError as error:
             if timeout.expired():
                 raise self._timed_out() from error
@@ -424,10 +433,6 @@ class Worker:
             if abandoned := call.end():
                 await asyncio.shield(asyncio.wrap_future(abandoned))
                 raise self._timed_out()
-        if timeout.expired():
-            # The handler has swallowed its cancellation, and may have skipped a part of its work.
-            raise self._timed_out()
-        return value
 
     def _interceptor_of(self, messages: Sequence[Message]) -> Interceptor | None:
         interceptor = self._spec.interceptor

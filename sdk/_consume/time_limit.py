@@ -13,8 +13,6 @@ from tallymq._inbox.termination import Terminate
 
 log = logging.getLogger("tallymq")
 
-CANCEL_S = 1.0
-"""How long a cancelled async handler may take to end, before it is left behind."""
 TERMINATE_S = 5.0
 
 Job = Callable[[], Awaitable[object]]

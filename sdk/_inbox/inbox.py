@@ -123,11 +123,11 @@ class Inbox:
         is_async: bool = False,
         takes_lists: bool = False,
         read_ahead: ReadAhead | None = None,
-        has_time_limit: bool = False,
+        may_be_abandoned: bool = False,
     ) -> None:
-        self._has_time_limit = has_time_limit
+        self._may_be_abandoned = may_be_abandoned
         self.terminate: Terminate | None = None
-        """With `has_time_limit`, how another connection can end the transaction of the latest call."""
+        """With `may_be_abandoned`, how another connection can end the transaction of the latest call."""
         self._source = source
         self._is_async = is_async
         self._takes_lists = takes_lists
@@ -205,6 +205,8 @@ class Inbox:
                 with suppress(Exception):
                     yield from self._database.select(adapter, connection)
                 raise
+            # From here on, a committed row shows the client's own commit, even if that raises.
+            self._may_miss_commit = False
             return True
 
         self._progress = None
@@ -226,7 +228,7 @@ class Inbox:
         self, adapter: Adapter, connection: object, messages: Sequence[Message], calls: Sequence[Call]
     ) -> Flow[None]:
         """Make the calls for messages that are claimed, and raise unless the transaction may commit."""
-        if self._has_time_limit:
+        if self._may_be_abandoned:
             preparing = prepare_termination(adapter.dialect, self._claim, messages[0].inbox_id)
             self.terminate = yield from execute(adapter, connection, preparing)
         if has_cursor := len(calls) > 1 and adapter.dialect == "postgresql":
@@ -460,9 +462,7 @@ class Inbox:
                 else:
                     yield adapter.commit(connection)
         except BaseException as error:
-            # Postponements and conflicts are routine, and must not cost a connection each.
-            retires = self._has_handler_failed and not (isinstance(error, RetryLater) or errors.is_conflict(error))
-            self._explain(error, is_lost=(yield self._shielded(self._discard(adapter, connection, retires=retires))))
+            self._explain(error, is_lost=(yield self._shielded(self._discard(adapter, connection))))
             raise
         if self._source.pooled:
             yield self._shielded(self._give_back(adapter, connection))
@@ -470,7 +470,7 @@ class Inbox:
             self._kept = (adapter, connection)
         return done
 
-    def _discard(self, adapter: Adapter, connection: object, *, retires: bool) -> Flow[bool]:
+    def _discard(self, adapter: Adapter, connection: object) -> Flow[bool]:
         """Roll back after an error and give the connection up. Return whether it was broken."""
         try:
             yield adapter.rollback(connection)
@@ -479,7 +479,7 @@ class Inbox:
             return True
         finally:
             try:
-                if retires:
+                if self._has_handler_failed:
                     self._source.retire(connection)
                 yield from self._give_back(adapter, connection)
             except Exception as error:  # noqa: BLE001 - the transaction's own error matters more

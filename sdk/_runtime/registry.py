@@ -406,6 +406,7 @@ class Registry(ABC):
         batch: int = 0,
         group_commit: int = 0,
         handler_timeout_s: float | None = None,
+        abandon_after_s: float | None = None,
         decode: bool | None = None,
         **options: Unpack[SubscribeOptions],
     ) -> Callable[[AnyHandler], AnyHandler]:
@@ -431,8 +432,10 @@ class Registry(ABC):
             group_commit: Let up to this many messages (1 to 1,000) that have already arrived share one database
                 transaction. The handler still takes `(message, db)`. If one call fails, all are rolled back and run
                 again one at a time, so whatever the handler does outside `db` may happen twice.
-            handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one goes on
-                in its thread. Its `db` cannot commit and, except on SQLite, loses its locks at once.
+            handler_timeout_s: Fail an attempt that takes longer. An async handler is cancelled; a blocking one is
+                abandoned: it goes on in its thread, but its `db` cannot commit and, except on SQLite, loses its locks.
+            abandon_after_s: Also abandon an async handler that is still running this long after its cancellation. By
+                default the worker waits for it, and a handler that catches the cancellation may finish and commit.
             decode: Whether the handler gets the decoded body instead of a `Message`. By default it does if its
                 annotation asks for a model and it has no other decorator, which might expect a `Message`.
             **options: `retry`, `ordered`, `start_at`, `tags`, `where`, `broadcast` and more: see `SubscribeOptions`.
@@ -450,8 +453,9 @@ class Registry(ABC):
                 print(message.id, transfer.amount)
         """
         spec = self._subscription(topic, group, options)
-        _check_handler_options(concurrency, batch, group_commit, handler_timeout_s)
-        spec = replace(spec, concurrency=concurrency, timeout_s=handler_timeout_s)
+        _check_handler_options(concurrency, batch, group_commit)
+        _check_time_limits(handler_timeout_s, abandon_after_s)
+        spec = replace(spec, concurrency=concurrency, timeout_s=handler_timeout_s, abandon_after_s=abandon_after_s)
         spec = replace(spec, batch=batch or group_commit, group_commit=group_commit > 0)
         source = self._inbox if inbox is None else None if inbox is False else self._inbox_source(inbox)
 
@@ -505,7 +509,7 @@ def _no_transaction(connection: object, method: str) -> ConfigurationError:
     )
 
 
-def _check_handler_options(concurrency: int, batch: int, group_commit: int, handler_timeout_s: float | None) -> None:
+def _check_handler_options(concurrency: int, batch: int, group_commit: int) -> None:
     if not 1 <= concurrency <= CONCURRENCY_MAX:
         raise ConfigurationError(f"concurrency is 1 to {CONCURRENCY_MAX}, not {concurrency}.")
     if not 0 <= batch <= BATCH_MAX:
@@ -514,10 +518,16 @@ def _check_handler_options(concurrency: int, batch: int, group_commit: int, hand
         raise ConfigurationError(f"group_commit is a number of messages, at most {BATCH_MAX:,}, not {group_commit!r}.")
     if batch and group_commit:
         raise ConfigurationError("A batch is one transaction already.", hint="Leave out batch= or group_commit=.")
-    if handler_timeout_s is not None:
-        check_seconds("handler_timeout_s", handler_timeout_s)
-        if not handler_timeout_s > 0:
-            raise ConfigurationError(f"handler_timeout_s is above 0, or None for no limit, not {handler_timeout_s}.")
+
+
+def _check_time_limits(handler_timeout_s: float | None, abandon_after_s: float | None) -> None:
+    for name, limit_s in (("handler_timeout_s", handler_timeout_s), ("abandon_after_s", abandon_after_s)):
+        if limit_s is not None:
+            check_seconds(name, limit_s)
+            if not limit_s > 0:
+                raise ConfigurationError(f"{name} is above 0, or None for no limit, not {limit_s}.")
+    if abandon_after_s is not None and handler_timeout_s is None:
+        raise ConfigurationError("abandon_after_s needs handler_timeout_s.")
 
 
 def _conflicts(first: ConsumerSpec, second: ConsumerSpec) -> list[str]:

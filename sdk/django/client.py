@@ -180,6 +180,7 @@ def consumer(
     batch: int = 0,
     group_commit: int = 0,
     handler_timeout_s: float | None = None,
+    abandon_after_s: float | None = None,
     decode: bool | None = None,
     **options: Unpack[SubscribeOptions],
 ) -> Callable[[AnyHandler], AnyHandler]:
@@ -209,6 +210,7 @@ def consumer(
             batch=batch,
             group_commit=group_commit,
             handler_timeout_s=handler_timeout_s,
+            abandon_after_s=abandon_after_s,
             decode=signature.model is not None,
             **options,
         )(_with_fresh_connections(handler, signature))

@@ -155,6 +155,7 @@ def consumer_options(settings: Command) -> dict[str, Any]:
         options["retry"] = Retry(settings["max_attempts"], "100ms..100ms")
     if settings.get("handler_timeout_ms"):
         options["handler_timeout_s"] = settings["handler_timeout_ms"] / 1000
+        options["abandon_after_s"] = 0.1
     if settings.get("every_option"):
         options["where"] = "absent IS NULL"
     return options

@@ -74,9 +74,6 @@ def from_psycopg_pool(pool: Any) -> Source:
 
     is_async = inspect.iscoroutinefunction(pool.getconn)
     source = _pooled(pool, pool.getconn, give_back_async if is_async else give_back, lambda: pool.max_size)
-    if is_async:
-        # A blocking connection cannot be closed safely while another thread may be using it.
-        source.retire = lambda connection: connection.pgconn.finish()
     if hasattr(pool, "_connect"):
         source.unpooled = Source(connect_async if is_async else connect)
     return source
@@ -169,7 +166,6 @@ def from_aiomysql_pool(pool: Any) -> Source:
 
     source = _pooled(pool, pool.acquire, give_back, lambda: pool.maxsize)
     source.open_own = open_own
-    source.retire = lambda connection: connection.close()
     if hasattr(pool, "_conn_kwargs"):
         source.unpooled = Source(connect)
     return source

@@ -37,9 +37,7 @@ class Source:
         self.pool_size: Callable[[], int] | None = None
         """Returns the most connections that the pool lends. None if it has no limit, or no public one."""
         self.retire: Callable[[Any], object] = lambda _connection: None
-        """Keeps the `db` of a failed handler from committing again, where `give_back` does not. A task that the handler
-        has started may still write through it, as after `asyncio.gather` has raised.
-        """
+        """Keeps a failed handler's session from committing again. A task that it has started may still write."""
         self.on_kept: Callable[[Any], object] | None = None
         """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
         self.set_up: Callable[[], Plain] | None = None

@@ -37,7 +37,8 @@ def test_an_explicit_prefetch_does_not_change():
 
 
 @pytest.mark.parametrize(
-    "option", [{"prefetch": 0}, {"prefetch": 2.5}, {"handler_timeout_s": 0}, {"handler_timeout_s": "5"}]
+    "option",
+    [{"prefetch": 0}, {"prefetch": 2.5}, {"handler_timeout_s": 0}, {"handler_timeout_s": "5"}, {"abandon_after_s": 1}],
 )
 def test_a_bad_option_is_named(memory_broker, option):
     with pytest.raises(ConfigurationError, match=next(iter(option))):

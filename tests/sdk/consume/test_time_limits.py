@@ -1,4 +1,4 @@
-"""A call that outlasts `handler_timeout_s` loses its transaction, whatever it does about its cancellation."""
+"""A call that outlasts `handler_timeout_s` loses its transaction once the worker abandons it."""
 
 import asyncio
 import contextlib
@@ -23,8 +23,7 @@ OPTIONS = {"group": "bank", "concurrency": 1, "handler_timeout_s": 0.2, "retry":
 
 @pytest.mark.sample(4)
 @only(*POSTGRESQL_ADAPTERS, *MYSQL_ADAPTERS, "mysqlclient")
-async def test_a_hung_call_loses_its_locks_and_its_late_writes(kit, memory_broker, monkeypatch):
-    monkeypatch.setattr(time_limit, "CANCEL_S", 0.01)
+async def test_a_hung_call_loses_its_locks_and_its_late_writes(kit, memory_broker):
     freed = threading.Event()
     hung = []
 
@@ -43,7 +42,7 @@ async def test_a_hung_call_loses_its_locks_and_its_late_writes(kit, memory_broke
         await end(db, "commit")
 
     tally = client(kit, memory_broker)
-    tally.consumer("in", **OPTIONS)(kit.as_handler(handle))
+    tally.consumer("in", abandon_after_s=0.01, **OPTIONS)(kit.as_handler(handle))
     async with Running(tally, kit):
         await done(tally.publish("in", 1))
         try:
@@ -87,12 +86,15 @@ async def test_a_connection_that_has_begun_another_transaction_is_left_alone(kit
         db.commit()
 
 
-async def test_an_attempt_fails_although_its_handler_swallows_the_cancellation(memory_broker):
+@pytest.mark.parametrize("abandon_after_s", [None, DEADLINE_S])
+async def test_a_handler_may_catch_its_cancellation_and_finish(memory_broker, abandon_after_s):
     calls = contextvars.ContextVar("calls", default=0)
     counts = []
     async with AsyncTally(memory_broker.url) as tally:
 
-        @tally.consumer("in", group="g", concurrency=1, handler_timeout_s=0.01, retry=Retry(2, "1ms"))
+        @tally.consumer(
+            "in", group="g", concurrency=1, handler_timeout_s=0.01, abandon_after_s=abandon_after_s, retry=Retry(1)
+        )
         async def swallow(_message):
             calls.set(calls.get() + 1)
             counts.append(calls.get())
@@ -100,7 +102,9 @@ async def test_an_attempt_fails_although_its_handler_swallows_the_cancellation(m
                 await asyncio.Event().wait()
 
         await tally.publish("in", 1)
+        await tally.publish("in", 2)
         await tally.start()
-        await until(lambda: memory_broker.dead_letters("in", "g"))
+        await memory_broker.until_idle(DEADLINE_S)
+    assert not memory_broker.dead_letters("in", "g")
     # A worker's calls still share their context.
     assert counts == [1, 2]

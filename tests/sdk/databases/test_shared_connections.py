@@ -42,7 +42,19 @@ async def test_concurrent_blocks_behind_one_proxy_keep_their_own_messages(kit, m
         assert await books(kit, memory_broker) == (0, 1)
 
 
-@only("psycopg-async-pool", "asyncpg-pool", "aiomysql-pool", "aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
+@only("psycopg-async-pool", "aiomysql-pool")
+async def test_a_failed_attempt_costs_the_pool_no_connection(kit, memory_broker):
+    kept = []
+
+    async def fail(db, _credit):
+        kept.append(db)
+        raise KeyError
+
+    await consume(kit, memory_broker, fail)
+    assert not kept[0].closed
+
+
+@only("asyncpg-pool", "aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
 async def test_a_write_after_its_attempt_has_failed_cannot_commit(kit, memory_broker):
     kept = []
 
