@@ -13,11 +13,22 @@ from tests.support.releases import LATEST_RELEASE
 
 pytestmark = pytest.mark.needs_npm
 
-RESULTS = {"Health", "PublishedMessage", "Testing"}
+RESULTS = {"Health", "HealthReport", "PublishedMessage", "RunningHandler", "Testing"}
 """Only the package makes these, so they may gain members."""
 SETTINGS = {"TallyOptions", "HandleOptions", "PublishOptions", "Topic"}
 """Only a program makes these, so their members may accept more. All other types go both ways."""
-COMPILER = {"strict": True, "noEmit": True, "skipLibCheck": True, "module": "nodenext", "types": ["node"]}
+COMPILER = {"strict": True, "noEmit": True, "skipDefaultLibCheck": True, "module": "nodenext", "types": ["node"]}
+"""With `skipLibCheck`, a type from a missing file would be `any`, and fit everything."""
+HEADER = """
+import * as old from "./old/index.js";
+import * as now from "./now/index.js";
+declare function some<T>(): T;
+// TypeScript lets a method accept less than the one that it replaces, so the arguments are compared too.
+type OldMethods = old.Tally<Date> & old.Testing;
+type Methods = now.Tally<Date> & now.Testing;
+declare const given: { [Name in keyof OldMethods]: Parameters<OldMethods[Name]> };
+given satisfies { [Name in keyof OldMethods]: Parameters<Methods[Name]> };
+"""
 
 
 def load(recording):
@@ -41,9 +52,8 @@ def assignments(released):
 
 
 def assert_compatible(released, current, folder):
-    header = ['import * as old from "./old/index.js";', 'import * as now from "./now/index.js";']
     files = {
-        "check.ts": "\n".join([*header, "declare function some<T>(): T;", *assignments(released)]),
+        "check.ts": "\n".join([HEADER, *assignments(released)]),
         "tsconfig.json": json.dumps({"compilerOptions": COMPILER, "files": ["check.ts"]}),
         **{f"old/{name}": text for name, text in released.items()},
         **{f"now/{name}": text for name, text in current.items()},
@@ -69,6 +79,8 @@ def test_the_types_of_a_release_are_still_there(recording, tmp_path):
         ("leaseMs?: number;", "", "leaseMs"),
         ("poolSize?: number;", "poolSize: number;", "poolSize"),
         ("migrate(): Promise<void>;", "", "migrate"),
+        ("send<Payload>(topic: string | ", "send<Payload>(topic: ", "property 'send'"),
+        ('"./adapters/pg.js"', '"./adapters/unrecorded.js"', "unrecorded"),
     ],
 )
 def test_a_break_is_reported(before, after, named, tmp_path):
