@@ -9,6 +9,8 @@ import { open, STACKS, VARIANTS } from "./stacks.js";
 import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 const fail = () => Promise.reject(new Error("out of stock"));
+/** After this failure, pg and mysql2 pass the connection on. */
+const postpone = () => Promise.reject(new RetryLater("out of stock", 0));
 
 /** Finds the caller's transaction at each use, as `@InjectTransaction()` does. */
 function proxyOf(current: AsyncLocalStorage<object>): object {
@@ -143,7 +145,7 @@ for (const stack of STACKS) {
         const transaction = service.transaction(async (tx) => {
           late.push(service.publish(tx, "first").catch(String), service.publish(tx, "second").catch(String));
           for (let count = 0; count < statements; count++) await service.sql("SELECT 1", tx);
-          await fail();
+          await postpone();
         });
         await assert.rejects(transaction);
         await service.transaction((tx) => service.write(tx, "next"));
@@ -286,7 +288,7 @@ for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
         await service.write(tx, "before");
         branches.push(assert.rejects(isNested ? service.savepoint(tx, outlive) : outlive(tx)));
         await begun;
-        await fail();
+        await postpone();
       });
       await assert.rejects(timedOut, /out of stock/);
     }
@@ -331,6 +333,17 @@ for (const stack of ["driver", "drizzle"]) {
   });
 }
 
+test("a handler's error ends the driver's session, with the locks and settings that it has left", async (t) => {
+  const service = await Service.start(t, "driver", {}, 1);
+  const ids = new Set<string>();
+  await service.tally.send(service.topic, "a", { key: "k" });
+  await service.received(async ({ attempt }, tx) => {
+    ids.add(await connectionId(service, tx));
+    if (attempt === 1) await fail();
+  });
+  assert.equal(ids.size, 2);
+});
+
 test("a failed transaction does not wait for its blocked statement, which never commits", async (t) => {
   const service = await Service.create(t);
   const rename = (tx: unknown, label: string) => service.sql(`UPDATE ${service.name} SET label = '${label}'`, tx);
@@ -338,7 +351,7 @@ test("a failed transaction does not wait for its blocked statement, which never 
   await service.transaction(async (blocker) => {
     await rename(blocker, "blocker");
     await assert.rejects(
-      service.transaction((tx) => Promise.all([rename(tx, "late"), fail()])),
+      service.transaction((tx) => Promise.all([rename(tx, "late"), postpone()])),
       /out of stock/,
     );
   });

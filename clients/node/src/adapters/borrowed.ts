@@ -1,4 +1,5 @@
 import { within } from "../common/time.js";
+import { RetryLater } from "../errors.js";
 import { type Isolation, lateStatement } from "./adapter.js";
 
 /** A ROLLBACK waits behind a statement in flight. After this time, closing the connection rolls back instead. */
@@ -48,7 +49,8 @@ export async function transact<Connection extends Queryable>(
   } catch (error) {
     hasFailed = true;
     const hasRolledBack = isReusable && (await rollBack(connection));
-    if (hasRolledBack) borrowed.release();
+    // Any other error may have left session locks or settings, or come from a server that has become a replica.
+    if (hasRolledBack && error instanceof RetryLater) borrowed.release();
     else borrowed.destroy();
     throw error;
   }

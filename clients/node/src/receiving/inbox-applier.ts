@@ -2,7 +2,7 @@ import type { Received } from "../broker/protocol.js";
 import { describe, type Problems } from "../common/problems.js";
 import type { Subscription } from "../common/settings.js";
 import { abortable, backoffMs, sleep } from "../common/time.js";
-import { Reject } from "../errors.js";
+import { Reject, RetryLater } from "../errors.js";
 import type { Publisher } from "../sending/publisher.js";
 import type { Database } from "../tables/database.js";
 import { explain, isConflict, isConstraintViolation } from "../tables/failures.js";
@@ -84,6 +84,8 @@ export class InboxApplier<Tx> implements Applier<Tx> {
           outcome = this.#judge(message, failure);
           if (failure.error instanceof HandlerTimeout)
             setTimeout(() => rollbackOverdue.abort(), ROLLBACK_MS_MAX).unref();
+          // An adapter may keep its connection after this one.
+          if (failure.error instanceof RetryLater) throw failure.error;
           throw new Error(`The handler has failed: ${describe(failure.error)}`);
         }
         isCommitting = true;
