@@ -3,10 +3,11 @@ import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
 import type { DynamicModule } from "@nestjs/common";
 import { NestFactory } from "@nestjs/core";
-import { ClsPluginTransactional, NoOpTransactionalAdapter, TransactionHost } from "@nestjs-cls/transactional";
+import { ClsPluginTransactional, type TransactionalAdapter, TransactionHost } from "@nestjs-cls/transactional";
 import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
+import type { Knex } from "knex";
 import { ClsModule } from "nestjs-cls";
-import { RetryLater, Tally, typeormAdapter } from "tallymq";
+import { type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
 import { TallyModule, type TallyModuleOptions } from "tallymq/nestjs";
 import { DataSource, type EntityManager } from "typeorm";
 import {
@@ -15,7 +16,7 @@ import {
   runInTransaction,
   StorageDriver,
 } from "typeorm-transactional";
-import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
+import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, SLEEP, waitFor } from "./support.js";
 
 type Configure = (source: DataSource, host: TransactionHost) => Partial<TallyModuleOptions<EntityManager>>;
 
@@ -52,24 +53,64 @@ async function startApplication(t: TestContext, service: Service, configure: Con
   return { app, source, tally: app.get<Tally<EntityManager>>(Tally), host: app.get(TransactionHost) };
 }
 
-/** The first attempt credits, leaves a second credit behind, and fails. */
+/** Starts an application whose host opens the transactions of Drizzle or Knex. */
+async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => void) {
+  const db = service.stack.pool as { transaction(work: (tx: unknown) => Promise<unknown>): Promise<unknown> };
+  const adapter: TransactionalAdapter<unknown, unknown, object> = {
+    connection: {},
+    optionsFactory: () => ({
+      getFallbackInstance: () => db,
+      wrapWithTransaction: (_, work, setTx) =>
+        db.transaction((tx) => {
+          setTx(tx);
+          return work();
+        }),
+    }),
+  };
+  const log = (text: string) => service.logs.push(text);
+  const imports = [
+    ClsModule.forRoot({ plugins: [new ClsPluginTransactional({ adapter })] }),
+    TallyModule.forRootAsync({
+      inject: [TransactionHost],
+      useFactory: (transactionHost) => ({
+        service: service.name,
+        nodes: NODES,
+        topics: [service.topic],
+        database: service.stack.adapter,
+        logger: { warn: log, error: log },
+        transactionHost,
+      }),
+    }),
+  ];
+  const useFactory = (tally: Tally) => ({ onModuleInit: () => onModuleInit?.(tally) });
+  return NestFactory.createApplicationContext(
+    { module: class App {}, imports, providers: [{ provide: "handlers", inject: [Tally], useFactory }] },
+    { logger: false, abortOnError: false },
+  );
+}
+
+/** One attempt throws, and one exceeds its time limit in a statement. Each credits, and leaves another credit behind. */
 async function assertCreditsOnce(
   service: Service,
   tally: Tally<EntityManager>,
-  credit: (label: string) => Promise<unknown>,
+  runInService: (text: string) => Promise<unknown>,
 ) {
-  const [retried, retry] = latch();
-  let late: Promise<unknown> | undefined;
-  tally.handle(service.topic, async ({ attempt }) => {
-    await credit(`attempt ${attempt}`);
-    if (attempt > 1) return retry();
-    late = retried.then(() => credit("late")).catch(String);
-    throw new RetryLater("The mail server is busy.", 0);
-  });
+  const credit = (label: string) => runInService(`INSERT INTO ${service.name} VALUES ('${label}')`);
+  const [resumed, resume] = latch();
+  const late: Promise<unknown>[] = [];
+  const handle = async ({ attempt }: Message) => {
+    if (attempt > 2) return credit("retried");
+    late.push(resumed.then(() => credit("late")).catch(String));
+    await credit("failed");
+    if (attempt === 1) throw new RetryLater("The mail server is busy.", 0);
+    return runInService(SLEEP);
+  };
+  tally.handle(service.topic, handle, { timeoutMs: 1_000 });
   await tally.send(service.topic, "a", { key: "k" });
-  await waitFor("the credit", async () => (await service.rows()).includes("attempt 2"));
-  assert.match(String(await late), /already (failed|released)/);
-  assert.deepEqual(await service.rows(), ["attempt 2"]);
+  await waitFor("the credit", async () => (await service.rows()).includes("retried"));
+  resume();
+  for (const error of await Promise.all(late)) assert.match(String(error), /already (failed|released)/);
+  assert.deepEqual(await service.rows(), ["retried"]);
 }
 
 test("the module creates the tables, starts the client, and closes it before the pool", async (t) => {
@@ -100,30 +141,34 @@ test("a host that was not injected stops the start", async (t) => {
   );
 });
 
-test("the start warns that a host bypasses the guard for Drizzle", async (t) => {
+test("a host bypasses the guard for Drizzle, so the start warns, and refuses a time limit", async (t) => {
   const service = await Service.create(t, "drizzle");
-  const adapter = new NoOpTransactionalAdapter({ tx: service.stack.pool, disableWarning: true });
-  const logs: string[] = [];
-  const logger = { warn: (text: string) => logs.push(text), error: () => {} };
-  const settings = { service: service.name, nodes: NODES, database: service.stack.adapter, logger };
-  const imports = [
-    ClsModule.forRoot({ plugins: [new ClsPluginTransactional({ adapter })] }),
-    TallyModule.forRootAsync({
-      inject: [TransactionHost],
-      useFactory: (transactionHost) => ({ ...settings, transactionHost }),
-    }),
-  ];
-  const app = await NestFactory.createApplicationContext({ module: class App {}, imports }, { logger: false });
-  await app.close();
-  assert.match(logs.join(), /bypass the adapter/);
+  const start = startWithHost(service, (tally) => tally.handle(service.topic, () => {}, { timeoutMs: 1_000 }));
+  await assert.rejects(start, /a late write would commit/);
+  assert.match(service.logs.join(), /bypass the adapter/);
+});
+
+test("a handler's own rollback of a host's Knex transaction does not acknowledge the message", async (t) => {
+  const service = await Service.create(t, "knex");
+  const app = await startWithHost(service);
+  const tally = app.get<Tally<Knex.Transaction>>(Tally);
+  for (const label of ["a", "last"]) await tally.send(service.topic, label, { key: "k" });
+  tally.handle(service.topic, async ({ payload, attempt }, trx) => {
+    await service.write(trx, payload);
+    if (payload === "last" || attempt > 1) return;
+    await trx.rollback();
+    await service.sql("SELECT 1");
+    throw new RetryLater("The mail server is busy.", 0);
+  });
+  await waitFor("the last row", async () => (await service.rows()).includes("last")).finally(() => app.close());
+  assert.deepEqual(await service.rows(), ["a", "last"]);
 });
 
 test("a service of nestjs-cls joins the handler's transaction", async (t) => {
   const service = await Service.create(t);
   const { app, tally, host } = await startApplication(t, service, (_, transactionHost) => ({ transactionHost }));
-  const credit = (label: string) =>
-    host.withTransaction(() => (host.tx as EntityManager).query(`INSERT INTO ${service.name} VALUES ('${label}')`));
-  await assertCreditsOnce(service, tally, credit).finally(() => app.close());
+  const run = (text: string) => host.withTransaction(() => (host.tx as EntityManager).query(text));
+  await assertCreditsOnce(service, tally, run).finally(() => app.close());
 });
 
 test("a service of typeorm-transactional joins the handler's transaction", async (t) => {
@@ -132,7 +177,6 @@ test("a service of typeorm-transactional joins the handler's transaction", async
   const { app, tally, source } = await startApplication(t, service, (source) => ({
     database: typeormAdapter(addTransactionalDataSource(source), { runInTransaction }),
   }));
-  const credit = (label: string) =>
-    runInTransaction(() => source.manager.query(`INSERT INTO ${service.name} VALUES ('${label}')`));
-  await assertCreditsOnce(service, tally, credit).finally(() => app.close());
+  const run = (text: string) => runInTransaction(() => source.manager.query(text));
+  await assertCreditsOnce(service, tally, run).finally(() => app.close());
 });

@@ -6,10 +6,9 @@ import { trace } from "@opentelemetry/api";
 import type { ReadableSpan } from "@opentelemetry/sdk-trace-node";
 import { type Adapter, type Message, noDatabase, Reject, RetryLater, Tally, type Topic } from "tallymq";
 import { STACKS } from "./stacks.js";
-import { IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
+import { latch, NODES, Service, SLEEP, waitFor } from "./support.js";
 import { setUpTracing } from "./telemetry.js";
 
-const SLEEP = IS_POSTGRES ? "SELECT pg_sleep(3600)::text" : "SELECT SLEEP(3600)";
 const withoutDatabase = (t: TestContext, options = {}) =>
   Service.start(t, "driver", { database: noDatabase, ...options });
 

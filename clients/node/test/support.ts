@@ -8,6 +8,7 @@ import { open, run, type Stack } from "./stacks.js";
 export const DATABASE_URL = process.env.TEST_DATABASE as string;
 export const NODES = (process.env.TEST_NODES as string).split(",");
 export const IS_POSTGRES = DATABASE_URL.startsWith("postgresql:");
+export const SLEEP = IS_POSTGRES ? "SELECT pg_sleep(3600)::text" : "SELECT SLEEP(3600)";
 const DEADLINE_MS = 120_000;
 
 export async function waitFor(what: string, look: () => unknown): Promise<void> {

@@ -39,3 +39,16 @@ export function poolSizeOf(setting: unknown): number | undefined {
 export function lateStatement(): TallyError {
   return new TallyError("The statement was not run, because its handler's transaction has already failed.");
 }
+
+/** Waits for a transaction and its work. Knex reports success as soon as the work calls `commit()` or `rollback()`. */
+export async function runToEnd<Tx>(
+  open: (work: (tx: Tx) => Promise<void>) => Promise<unknown>,
+  work: (tx: Tx) => Promise<void>,
+): Promise<void> {
+  let worked: Promise<void> | undefined;
+  await open((tx) => {
+    worked = work(tx);
+    return worked;
+  });
+  await worked;
+}

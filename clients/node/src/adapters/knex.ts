@@ -1,4 +1,4 @@
-import { type Adapter, type Isolation, poolSizeOf } from "./adapter.js";
+import { type Adapter, type Isolation, poolSizeOf, runToEnd } from "./adapter.js";
 
 interface Knex<Trx> {
   transaction(work: (trx: Trx) => Promise<void>, config?: { isolationLevel?: Isolation }): Promise<unknown>;
@@ -16,15 +16,6 @@ export function knexAdapter<Trx extends { raw(text: string, values: string[]): P
       const result = await trx.raw(strings.join("?"), values);
       return Array.isArray(result) ? result[0] : (result as { rows: unknown }).rows;
     },
-    async transaction(work, isolationLevel) {
-      let worked: Promise<void> | undefined;
-      const run = (trx: Trx) => {
-        worked = work(trx);
-        return worked;
-      };
-      await knex.transaction(run, { isolationLevel });
-      // A handler's own `trx.commit()` or `trx.rollback()` ends Knex's wait, as if the work had succeeded.
-      await worked;
-    },
+    transaction: (work, isolationLevel) => runToEnd((run) => knex.transaction(run, { isolationLevel }), work),
   };
 }

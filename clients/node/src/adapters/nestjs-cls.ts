@@ -1,4 +1,4 @@
-import type { Adapter } from "./adapter.js";
+import { type Adapter, runToEnd } from "./adapter.js";
 import { guardRunner, runnerOf } from "./typeorm-guard.js";
 
 const UNGUARDED_DRIZZLE =
@@ -20,6 +20,7 @@ export function joinHost<Tx>(adapter: Adapter<Tx>, host: TransactionHost): Adapt
     // A context that has only joined keeps the ended transaction.
     await host.withTransaction(() => guardRunner(runnerOf(tx), () => work(tx)));
   }
+  const open = (work: (tx: Tx) => Promise<void>) => host.withTransaction(() => run(work));
   return {
     poolSize: adapter.poolSize,
     // Outside a transaction, `tx` is the ORM itself.
@@ -28,7 +29,7 @@ export function joinHost<Tx>(adapter: Adapter<Tx>, host: TransactionHost): Adapt
     transaction(work, isolation) {
       if (isolation) return adapter.transaction(work, isolation);
       // The handler must not join a transaction of the code that has registered it.
-      return host.withoutTransaction(() => host.withTransaction(() => run(work)));
+      return host.withoutTransaction(() => runToEnd(open, work));
     },
   };
 }
