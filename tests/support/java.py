@@ -43,7 +43,7 @@ def spring_path(boot: str) -> str:
     """Return only Spring's jars, for a version of Spring Boot whose JUnit is too old for the test programs."""
     install_library()
     target = PROGRAMS / "target" / boot
-    options = (f"-Dboot.version={boot}", "-DincludeGroupIds=org.springframework")
+    options = (f"-Dboot.version={boot}", "-DincludeGroupIds=org.springframework", "-P!r2dbc")
     _build(PROGRAMS, target / "done", [], *options, "dependency:copy-dependencies")
     return f"{target}/dependency/*"
 

@@ -82,10 +82,6 @@
       <artifactId>h2</artifactId>
     </dependency>
     <dependency>
-      <groupId>org.springframework</groupId>
-      <artifactId>spring-r2dbc</artifactId>
-    </dependency>
-    <dependency>
       <groupId>org.apache.tomcat</groupId>
       <artifactId>tomcat-jdbc</artifactId>
     </dependency>
@@ -168,4 +164,20 @@
       </plugin>
     </plugins>
   </build>
+
+  <profiles>
+    <!-- Only the starter's tests need it, so it is left out when an older Spring is fetched for the aspects' tests. -->
+    <profile>
+      <id>r2dbc</id>
+      <activation>
+        <activeByDefault>true</activeByDefault>
+      </activation>
+      <dependencies>
+        <dependency>
+          <groupId>org.springframework</groupId>
+          <artifactId>spring-r2dbc</artifactId>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
 </project>
