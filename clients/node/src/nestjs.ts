@@ -1,6 +1,9 @@
 import { type DynamicModule, type FactoryProvider, Logger } from "@nestjs/common";
 import { joinHost, type TransactionHost } from "./adapters/nestjs-cls.js";
-import { check } from "./common/settings.js";
+import { warnIfUnjoined } from "./adapters/unjoined.js";
+import { hasDatabase } from "./common/no-database.js";
+import { Problems } from "./common/problems.js";
+import { check, settingsOf } from "./common/settings.js";
 import { Tally } from "./tally.js";
 import type { TallyOptions } from "./types.js";
 
@@ -50,7 +53,7 @@ export class TallyModule {
 }
 
 function createClient(options: TallyModuleOptions): Tally {
-  const { migrate = false, transactionHost, ...settings } = options;
+  const { migrate = false, transactionHost, logger = new Logger(TallyModule.name), ...settings } = options;
   check(typeof migrate === "boolean", "`migrate` must be a boolean.");
   if ("transactionHost" in options) {
     // A host that is missing from `inject` arrives as undefined, and the services would commit by themselves.
@@ -60,8 +63,11 @@ function createClient(options: TallyModuleOptions): Tally {
     );
     check(typeof settings.database?.query === "function", "`transactionHost` needs an adapter in `database`.");
     settings.database = joinHost(settings.database, transactionHost);
+  } else if (hasDatabase(settingsOf(settings))) {
+    // `settingsOf` refuses a wrong `database` before the wrapper can hide it.
+    settings.database = warnIfUnjoined(settings.database, new Problems(logger));
   }
-  return new Tally({ logger: new Logger(TallyModule.name), ...settings });
+  return new Tally({ logger, ...settings });
 }
 
 function createLifecycle(tally: Tally, { migrate }: TallyModuleOptions) {

@@ -12,6 +12,7 @@ import { TallyModule, type TallyModuleOptions } from "tallymq/nestjs";
 import { DataSource, type EntityManager } from "typeorm";
 import {
   addTransactionalDataSource,
+  deleteDataSourceByName,
   initializeTransactionalContext,
   runInTransaction,
   StorageDriver,
@@ -19,6 +20,11 @@ import {
 import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, SLEEP, waitFor } from "./support.js";
 
 type Configure = (source: DataSource, host: TransactionHost) => Partial<TallyModuleOptions<EntityManager>>;
+
+function loggerOf({ logs }: Service) {
+  const log = (text: string) => logs.push(text);
+  return { warn: log, error: log };
+}
 
 async function startApplication(t: TestContext, service: Service, configure: Configure) {
   const source = await new DataSource({ type: IS_POSTGRES ? "postgres" : "mysql", url: DATABASE_URL }).initialize();
@@ -42,6 +48,7 @@ async function startApplication(t: TestContext, service: Service, configure: Con
         nodes: NODES,
         topics: [service.topic],
         database: typeormAdapter(source),
+        logger: loggerOf(service),
         ...configure(source, host),
       }),
     }),
@@ -51,6 +58,12 @@ async function startApplication(t: TestContext, service: Service, configure: Con
     { logger: false, abortOnError: false },
   );
   return { app, source, tally: app.get<Tally<EntityManager>>(Tally), host: app.get(TransactionHost) };
+}
+
+function makeTransactional(t: TestContext, source: DataSource): DataSource {
+  initializeTransactionalContext({ storageDriver: StorageDriver.AUTO });
+  t.after(() => deleteDataSourceByName("default"));
+  return addTransactionalDataSource(source);
 }
 
 /** Starts an application whose host opens the transactions of Drizzle or Knex. */
@@ -67,7 +80,6 @@ async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => 
         }),
     }),
   };
-  const log = (text: string) => service.logs.push(text);
   const imports = [
     ClsModule.forRoot({ plugins: [new ClsPluginTransactional({ adapter })] }),
     TallyModule.forRootAsync({
@@ -77,7 +89,7 @@ async function startWithHost(service: Service, onModuleInit?: (tally: Tally) => 
         nodes: NODES,
         topics: [service.topic],
         database: service.stack.adapter,
-        logger: { warn: log, error: log },
+        logger: loggerOf(service),
         transactionHost,
       }),
     }),
@@ -111,6 +123,7 @@ async function assertCreditsOnce(
   resume();
   for (const error of await Promise.all(late)) assert.match(String(error), /already (failed|released)/);
   assert.deepEqual(await service.rows(), ["retried"]);
+  assert.doesNotMatch(service.logs.join(), /does not join/);
 }
 
 test("the module creates the tables, starts the client, and closes it before the pool", async (t) => {
@@ -173,10 +186,22 @@ test("a service of nestjs-cls joins the handler's transaction", async (t) => {
 
 test("a service of typeorm-transactional joins the handler's transaction", async (t) => {
   const service = await Service.create(t);
-  initializeTransactionalContext({ storageDriver: StorageDriver.AUTO });
   const { app, tally, source } = await startApplication(t, service, (source) => ({
-    database: typeormAdapter(addTransactionalDataSource(source), { runInTransaction }),
+    database: typeormAdapter(makeTransactional(t, source), { runInTransaction }),
   }));
   const run = (text: string) => runInTransaction(() => source.manager.query(text));
   await assertCreditsOnce(service, tally, run).finally(() => app.close());
 });
+
+for (const setting of ["transactionHost", "runInTransaction"]) {
+  test(`a missing ${setting} is one warning`, async (t) => {
+    const service = await Service.create(t);
+    const { app, tally, source } = await startApplication(t, service, () => ({ mode: "test" }));
+    if (setting === "runInTransaction") makeTransactional(t, source);
+    tally.handle(service.topic, () => {});
+    for (const label of ["a", "b"]) await tally.testing().deliver(service.topic, label);
+    await app.close();
+    assert.equal(service.logs.length, 1);
+    assert.match(service.logs.join(), new RegExp(`does not join.*${setting}`));
+  });
+}

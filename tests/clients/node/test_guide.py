@@ -30,6 +30,16 @@ COMMONJS = """
 import tallymq = require("tallymq");
 void import("tallymq").then(({ Reject }) => console.log(Reject === tallymq.Reject, ...Object.keys(tallymq).sort()));
 """
+NESTJS_IMPORTS = """
+import { TransactionHost } from "@nestjs-cls/transactional";
+import { typeormAdapter } from "tallymq";
+import { DataSource } from "typeorm";
+"""
+
+
+def compile_typescript(folder, *sources):
+    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022", "--types", "node")
+    return toolchains.run(folder, "node", str(nodejs.PACKAGE / "node_modules/.bin/tsc"), *options, *sources)
 
 
 @pytest.fixture(scope="module")
@@ -53,8 +63,7 @@ def project(tmp_path_factory):
     }
     for name, text in sources.items():
         (folder / name).write_text(text, "utf-8")
-    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022", "--types", "node")
-    toolchains.run(folder, "node", str(nodejs.PACKAGE / "node_modules/.bin/tsc"), *options, *sources)
+    compile_typescript(folder, *sources)
     return folder
 
 
@@ -78,3 +87,13 @@ def test_the_bank_is_exact_with_concurrent_callers_and_can_be_tested_without_a_n
 
 def test_both_module_systems_get_one_copy_with_the_public_names(project):
     assert toolchains.run(project, "node", "required.cjs").split() == ["true", *PUBLIC_VALUES.split()]
+
+
+def test_the_nestjs_example_compiles(tmp_path):
+    nodejs.build()
+    # A package can import itself by name, and this one has NestJS installed.
+    for name in ("package.json", "dist", "node_modules"):
+        (tmp_path / name).symlink_to(nodejs.PACKAGE / name)
+    (example,) = [block for block in BLOCKS if "TallyModule" in block]
+    (tmp_path / "app.ts").write_text(NESTJS_IMPORTS + example, "utf-8")
+    assert not compile_typescript(tmp_path, "app.ts")
