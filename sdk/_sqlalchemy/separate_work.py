@@ -76,6 +76,14 @@ def _note_bound_transaction(session: Session, transaction: SessionTransaction, *
         _begun.set(tuple(map(weakref.ref, (*others, transaction))))
 
 
+# FastAPI runs a blocking dependency, and so perhaps the first query, in another context than the endpoint.
+@event.listens_for(Session, "transient_to_pending")
+@event.listens_for(Session, "before_flush")
+def _note_write(session: Session, *_event: object) -> None:
+    if (transaction := session.get_transaction()) is not None:
+        _note_bound_transaction(session, transaction)
+
+
 @event.listens_for(Session, "after_transaction_create")
 def _note_second_session(session: Session, transaction: SessionTransaction) -> None:
     if transaction.parent is not None or not (dbs := _dbs_of_handlers()) or session in dbs:

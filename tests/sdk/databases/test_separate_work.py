@@ -1,11 +1,13 @@
 """Work that looks like a part of a transaction, but takes effect by itself, gets one warning for each line."""
 
+import contextvars
 import unittest
 from datetime import timedelta
 
 import pytest
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
-from tests.support.sdk.adapter_clients import Running, books, client
+from tests.support.sdk.adapter_clients import Running, books, client, only
 from tests.support.sdk.adapters import SUBTRACT, done, entered
 from tests.support.sdk.driver_params import kit_fixture
 
@@ -96,3 +98,27 @@ async def test_a_second_session_in_a_handler_warns_only_if_it_commits(kit, memor
         await done(tally.start())
         await books(kit, memory_broker)
     assert warned_files(caplog, "second session") == [__file__]
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Account(Base):
+    __tablename__ = "account"
+    id: Mapped[str] = mapped_column(primary_key=True)
+    balance: Mapped[int]
+
+
+@only("sqlalchemy-session-pysqlite")
+@pytest.mark.parametrize("use", ["add", "flush"])
+async def test_a_transaction_that_began_in_another_context_warns_too(kit, memory_broker, caplog, use):
+    async with Running(client(kit, memory_broker), kit) as tally, entered(kit.sessions()) as session:
+        account = contextvars.copy_context().run(session.get, Account, "it")
+        if use == "add":
+            session.add(Account(id="new", balance=0))
+        else:
+            account.balance = 0
+            session.flush()
+        tally.publish("inside", 1)
+    assert warned_files(caplog, "at once") == [__file__]
