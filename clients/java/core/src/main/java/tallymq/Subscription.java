@@ -60,6 +60,13 @@ public final class Subscription {
 
     Listener.Options options(String service) {
         return new Listener.Options(
-                topic, group.isEmpty() ? service : group, tags, concurrency, lease, timeout, retries);
+                topic,
+                group.isEmpty() ? service : group,
+                tags,
+                concurrency,
+                lease,
+                timeout,
+                /* abandonsCalls= */ false,
+                retries);
     }
 }

@@ -80,7 +80,6 @@ public final class Engine implements AutoCloseable {
         }
         receiver = new Receiver(settings, database, broker, problems);
         if (!settings.startup().failFast()) {
-            problems.awaitBroker("Starting");
             lateStart.execute(this::keepDeclaringTopics);
         }
     }

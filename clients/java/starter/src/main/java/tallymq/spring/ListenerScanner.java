@@ -137,6 +137,9 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         int concurrency = annotation.concurrency() == 0 ? defaults.concurrency() : annotation.concurrency();
         int maxAttempts = annotation.maxAttempts() == 0 ? defaults.maxAttempts() : annotation.maxAttempts();
         Duration timeout = timeout(annotation, definition);
+        // The timeout of @Transactional alone lets no calls overlap.
+        boolean abandonsCalls =
+                !resolve(annotation.timeout()).isBlank() || !defaults.timeout().isZero();
         var retries = new Listener.Retries(maxAttempts, defaults.minBackoff(), defaults.maxBackoff());
         return new Listener.Options(
                 resolve(annotation.topic()),
@@ -145,6 +148,7 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
                 concurrency,
                 defaults.lease(),
                 timeout,
+                abandonsCalls,
                 retries);
     }
 

@@ -46,6 +46,9 @@ public @interface TallyListener {
      * The time after which an attempt fails, such as {@code "30s"}, or {@code "0"} for no limit. The library then closes
      * the connection and interrupts the thread. The default is the timeout of the method's {@code @Transactional}, or
      * else {@code tallymq.listener.timeout}.
+     *
+     * <p>If this or {@code tallymq.listener.timeout} is set, the worker goes on without a call that ignores the
+     * interrupt, so the next attempt may overlap with that call.
      */
     String timeout() default "";
 

@@ -16,7 +16,6 @@ import com.alibaba.druid.wall.spi.PGWallProvider;
 import java.sql.DriverManager;
 import java.sql.SQLException;
 import java.sql.Statement;
-import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CompletableFuture;
@@ -67,26 +66,28 @@ class PoolsTest {
         }
     }
 
+    static class Hanging extends ListenerTest.Recording {
+        final CompletableFuture<Boolean> woken = new CompletableFuture<>();
+
+        @TallyListener(topic = "${topic}", timeout = "500ms")
+        void receive(Delivery delivery) {
+            db.update("INSERT INTO " + delivery.topic() + " VALUES (?)", delivery.attempt());
+            if (delivery.attempt() == 1) {
+                // The first message ignores its interrupt, and the second returns as if it had succeeded.
+                catchThrowable(delivery.body()[0] == 'A' ? woken::join : woken::get);
+            }
+        }
+    }
+
     private static void assertThatAHungHandlerLosesItsTransaction(App app, DataSource pool) throws Exception {
         var db = new JdbcTemplate(new DriverManagerDataSource(App.URL));
         db.execute("CREATE TABLE " + app.name + " (attempt INT)");
-        var woken = new CompletableFuture<Boolean>();
-        var subscription = Subscription.to(app.name)
-                .timeout(Duration.ofMillis(500))
-                .retries(0, Duration.ofMillis(10), Duration.ZERO);
-        try (TallyClient client = TallyClient.builder(app.name, pool).nodes(App.NODES).build()) {
-            client.listen(subscription, (connection, delivery) -> {
-                connection.createStatement().execute("INSERT INTO " + app.name + " VALUES (" + delivery.attempt() + ")");
-                if (delivery.attempt() == 1) {
-                    // The first message ignores its interrupt, and the second returns as if it had succeeded.
-                    catchThrowable(delivery.body()[0] == 'A' ? woken::join : woken::get);
-                }
-            });
+        try (App hung = new App(pool, false, "topic=" + app.name, "tallymq.listener.min-backoff=10ms")) {
+            hung.start(ListenerTest.Calls.class, Hanging.class);
             String query = "SELECT attempt FROM " + app.name;
             App.await("both messages", () -> db.queryForList(query).size() >= 2);
+            hung.context.getBean(Hanging.class).woken.complete(true);
             assertThat(db.queryForList(query, Integer.class)).hasSize(2).doesNotContain(1);
-        } finally {
-            woken.complete(true);
         }
     }
 

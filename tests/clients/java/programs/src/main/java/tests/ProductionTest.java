@@ -9,12 +9,14 @@ import io.micrometer.observation.ObservationPredicate;
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Consumer;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.transaction.TransactionStatus;
+import org.springframework.transaction.annotation.Transactional;
 import programs.Services;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
@@ -56,6 +58,37 @@ class ProductionTest {
             App.await("all calls", () -> returned.get() == 5);
             assertThat(seen).containsOnlyOnce("a", "b", "c", "d").contains("last");
             assertThat(app.health("tallymqLiveness")).startsWith("UP");
+        }
+    }
+
+    /** Its first attempt ignores the interrupt, and gives the second one time to overtake it. */
+    static class IgnoringTheInterrupt extends ListenerTest.Recording {
+        @Transactional(timeout = 1)
+        @TallyListener(topic = "${topic}")
+        public void receive(Delivery delivery) {
+            if (delivery.attempt() == 1) {
+                catchThrowable(new CountDownLatch(1)::await);
+                catchThrowable(() -> Thread.sleep(2000));
+            }
+            calls.seen.add(delivery.attempt());
+        }
+    }
+
+    @Test
+    void aTransactionsTimeoutLetsNoAttemptsOverlap() throws Exception {
+        try (App app = new App("tallymq.listener.min-backoff=10ms")) {
+            app.start(ListenerTest.Calls.class, IgnoringTheInterrupt.class).send(app.message("A"));
+            var ended = app.context.getBean(ListenerTest.Calls.class).seen;
+            assertThat(App.take(ended)).isEqualTo(1);
+            assertThat(App.take(ended)).isNotEqualTo(1);
+        }
+    }
+
+    @Test
+    void aStartThatDoesNotWaitForAWorkingBrokerIsHealthy() {
+        try (App first = new App().start();
+                App app = new App("tallymq.fail-fast=false", "topic=" + first.name).start(App.Collector.class)) {
+            assertThat(app.health()).startsWith("UP");
         }
     }
 

@@ -7,6 +7,7 @@ import java.sql.SQLException;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.stream.IntStream;
 import javax.sql.DataSource;
 import org.hibernate.context.spi.CurrentTenantIdentifierResolver;
@@ -136,6 +137,29 @@ class TenantTest {
             App.await("the tenant's messages", () -> arrived.size() >= keys.size());
             assertThat(arrived).map(Delivery::key).containsExactlyInAnyOrderElementsOf(keys);
             App.await("good health", () -> app.health().startsWith("UP"));
+        }
+    }
+
+    static class LosingItsConnection extends ListenerTest.Recording {
+        final AtomicBoolean isFirst = new AtomicBoolean(true);
+
+        @TallyListener(topic = "${topic}")
+        void receive(Delivery delivery) {
+            if (isFirst.getAndSet(false)) {
+                db.execute(App.ON_POSTGRES ? "SELECT pg_terminate_backend(pg_backend_pid())" : "KILL CONNECTION_ID()");
+            }
+            calls.seen.add(delivery.attempt());
+        }
+    }
+
+    @Test
+    void anOutageThatIsOverIsNotTakenForABrokenTenant() throws Exception {
+        var app = new App();
+        app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> invocation.proceed());
+        try (App started = app.start(ListenerTest.Calls.class, LosingItsConnection.class)) {
+            app.send(app.message("A"));
+            assertThat(App.take(app.context.getBean(ListenerTest.Calls.class).seen)).isEqualTo(1);
+            assertThat(logs.has("is unusable")).isFalse();
         }
     }
 

@@ -29,7 +29,12 @@ public record Listener(
         void run(Trace trace, Transaction.Work<Exception> work) throws Exception;
     }
 
-    /** Validated options. {@link tallymq.Subscription} describes them. */
+    /**
+     * Validated options. {@link tallymq.Subscription} describes them.
+     *
+     * @param abandonsCalls whether a worker goes on without a call that ignores its timeout. More calls than the
+     *     concurrency may then run, also of one key, so the application must ask for it.
+     */
     public record Options(
             String topic,
             String group,
@@ -37,6 +42,7 @@ public record Listener(
             int concurrency,
             Duration lease,
             Duration timeout,
+            boolean abandonsCalls,
             Retries retries) {
         public Options {
             Require.name("a listener's topic", topic);

@@ -21,11 +21,6 @@ public final class Problems {
         warn(activity, error);
     }
 
-    /** Makes the client unhealthy until an activity's first call has ended. */
-    public void awaitBroker(String activity) {
-        current.put(activity, "The broker has not answered yet.");
-    }
-
     public void clear(String activity) {
         current.remove(activity);
     }

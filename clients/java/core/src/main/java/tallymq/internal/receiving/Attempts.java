@@ -57,11 +57,11 @@ final class Attempts {
      * Aborts an attempt at the listener's timeout, unless the result is cancelled.
      *
      * @param afterAbort may block
-     * @param afterAbandon runs if the handler does not return even then
+     * @param afterAbandon runs if the handler does not return even then, and the listener abandons such calls
      */
     Future<?> limit(Attempt attempt, Runnable afterAbort, Runnable afterAbandon) {
         Runnable abandon = () -> {
-            if (attempt.abandon()) {
+            if (options.abandonsCalls() && attempt.abandon()) {
                 running.removeIf(attempt::hasSameDelivery);
                 afterAbandon.run();
             }

@@ -8,18 +8,18 @@ import java.util.function.Function;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Threads;
 
-/** Runs the calls of a listener that has a time limit on other threads, because Java cannot end a thread that hangs. */
+/** Runs calls that may be abandoned on other threads, because Java cannot end a thread that hangs. */
 final class CallThreads {
     private static final int THREADS_PER_WORKER = 4;
 
     private final int workers;
-    private final boolean hasTimeLimit;
+    private final boolean mayAbandon;
     private final ExecutorService threads;
     private final AtomicInteger abandoned = new AtomicInteger();
 
     CallThreads(Listener.Options options) {
         workers = options.concurrency();
-        hasTimeLimit = !options.timeout().isZero();
+        mayAbandon = options.abandonsCalls() && !options.timeout().isZero();
         threads = Executors.newCachedThreadPool(Threads.named(options.topic() + "-call", true));
     }
 
@@ -29,7 +29,7 @@ final class CallThreads {
     }
 
     Outcome run(Call call, Function<Call, Outcome> body) {
-        if (!hasTimeLimit) {
+        if (!mayAbandon) {
             return body.apply(call);
         }
         var returned = CompletableFuture.supplyAsync(() -> body.apply(call), threads);

@@ -23,7 +23,6 @@ final class Fetcher {
     private final Problems problems;
     private final StoredFilter filter;
     private final Thread thread;
-    private final String activity;
     private boolean hasDeclared;
     private boolean hasReceived;
 
@@ -32,7 +31,6 @@ final class Fetcher {
         this.broker = broker;
         this.workers = workers;
         this.problems = problems;
-        this.activity = "Receiving " + options.name();
         this.filter = new StoredFilter(options, broker);
         this.thread = Threads.named("fetch-" + options.topic(), false).newThread(this::run);
     }
@@ -41,8 +39,6 @@ final class Fetcher {
     void start(boolean failFast) {
         if (failFast) {
             fetch(1, 0);
-        } else {
-            problems.awaitBroker(activity);
         }
         thread.start();
     }
@@ -56,6 +52,7 @@ final class Fetcher {
     }
 
     private void run() {
+        String activity = "Receiving " + options.name();
         // Until a call has succeeded, the next does not wait for messages, so that health recovers at once.
         int waitMs = hasReceived ? WAIT_MS : 0;
         while (!thread.isInterrupted()) {

@@ -5,7 +5,9 @@ import com.google.common.primitives.Longs;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
 import java.util.ArrayList;
+import java.util.HashSet;
 import java.util.List;
+import java.util.Set;
 import java.util.concurrent.ScheduledExecutorService;
 import java.util.concurrent.TimeUnit;
 import tallymq.internal.common.BoundedLog;
@@ -30,6 +32,7 @@ final class ParkedMessages {
     private final String activity;
     private final BoundedLog log = new BoundedLog(Level.WARNING, "parked messages");
     private final List<String> receipts = new ArrayList<>();
+    private final Set<String> failedIds = new HashSet<>();
     private long intervalMs;
     private int batchSize;
     private boolean isScheduled;
@@ -43,11 +46,17 @@ final class ParkedMessages {
         this.activity = "Reaching the database of some messages of " + options.name();
     }
 
-    /** Takes over a message's lease, and returns true, unless there is no room. */
+    /** Takes over a message's lease, and returns true, unless there is no room or the outage may be over. */
     synchronized boolean park(Received message, Throwable error, Duration tried) {
         if (isClosed || receipts.size() >= COUNT_MAX) {
             return false;
         }
+        // The default database also answers after a lost connection, or just after its own outage. So parking, which
+        // can take minutes, begins only once a message has failed twice.
+        if (!isScheduled && failedIds.size() < COUNT_MAX && failedIds.add(message.id())) {
+            return false;
+        }
+        failedIds.clear();
         receipts.add(leases.handOver(message));
         batchSize = workers;
         intervalMs = Longs.constrainToRange(INTERVAL_TRIES * tried.toMillis(), INTERVAL_MS_MIN, INTERVAL_MS_MAX);
