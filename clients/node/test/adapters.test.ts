@@ -4,6 +4,7 @@ import { AsyncLocalStorage } from "node:async_hooks";
 import { describe, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
+import type { Knex } from "knex";
 import { drizzleAdapter, mysql2Adapter, pgAdapter, Reject, RetryLater, Tally } from "tallymq";
 import { open, STACKS, VARIANTS } from "./stacks.js";
 import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
@@ -312,6 +313,16 @@ for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
     await assert.rejects(lost);
     await ended;
     assert.deepEqual(await service.rows(), []);
+  });
+}
+
+for (const end of ["commit", "rollback"] as const) {
+  test(`a handler's own ${end}() through knex makes a dead letter`, async (t) => {
+    const service = await Service.start(t, "knex");
+    await service.tally.send(service.topic, "a", { key: "k" });
+    const runs = await service.received((_, trx) => (trx as Knex.Transaction)[end]());
+    assert.deepEqual(runs, ["a"]);
+    assert.match(service.logs.join(), /dead letter.*has ended its transaction/);
   });
 }
 

@@ -161,20 +161,20 @@ test("a host bypasses the guard for Drizzle, so the start warns, and refuses a t
   assert.match(service.logs.join(), /bypass the adapter/);
 });
 
-test("a handler's own rollback of a host's Knex transaction does not acknowledge the message", async (t) => {
+test("a handler's own rollback of a host's Knex transaction makes a dead letter", async (t) => {
   const service = await Service.create(t, "knex");
   const app = await startWithHost(service);
   const tally = app.get<Tally<Knex.Transaction>>(Tally);
   for (const label of ["a", "last"]) await tally.send(service.topic, label, { key: "k" });
-  tally.handle(service.topic, async ({ payload, attempt }, trx) => {
+  tally.handle(service.topic, async ({ payload }, trx) => {
     await service.write(trx, payload);
-    if (payload === "last" || attempt > 1) return;
+    if (payload === "last") return;
     await trx.rollback();
     await service.sql("SELECT 1");
-    throw new RetryLater("The mail server is busy.", 0);
   });
   await waitFor("the last row", async () => (await service.rows()).includes("last")).finally(() => app.close());
-  assert.deepEqual(await service.rows(), ["a", "last"]);
+  assert.deepEqual(await service.rows(), ["last"]);
+  assert.match(service.logs.join(), /dead letter.*has ended its transaction/);
 });
 
 test("a service of nestjs-cls joins the handler's transaction", async (t) => {

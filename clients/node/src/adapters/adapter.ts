@@ -40,15 +40,18 @@ export function lateStatement(): TallyError {
   return new TallyError("The statement was not run, because its handler's transaction has already failed.");
 }
 
-/** Waits for a transaction and its work. Knex reports success as soon as the work calls `commit()` or `rollback()`. */
+/** Waits for a transaction and its work. Knex ends its wait as soon as the work calls `commit()` or `rollback()`. */
 export async function runToEnd<Tx>(
   open: (work: (tx: Tx) => Promise<void>) => Promise<unknown>,
   work: (tx: Tx) => Promise<void>,
 ): Promise<void> {
   let worked: Promise<void> | undefined;
-  await open((tx) => {
-    worked = work(tx);
-    return worked;
-  });
-  await worked;
+  try {
+    await open((tx) => {
+      worked = work(tx);
+      return worked;
+    });
+  } finally {
+    await worked;
+  }
 }

@@ -1,3 +1,4 @@
+import { NoTransaction } from "../tables/anchor.js";
 import { type Adapter, type Isolation, poolSizeOf, runToEnd } from "./adapter.js";
 
 interface Knex<Trx> {
@@ -5,13 +6,18 @@ interface Knex<Trx> {
   readonly client?: { config?: { pool?: { max?: number } } };
 }
 
+interface Transaction {
+  raw(text: string, values: string[]): PromiseLike<unknown>;
+  isCompleted?(): boolean;
+}
+
 /** Adapts Knex on pg or mysql2. A transaction is the argument of `knex.transaction`'s callback, or its result. */
-export function knexAdapter<Trx extends { raw(text: string, values: string[]): PromiseLike<unknown> }>(
-  knex: Knex<Trx>,
-): Adapter<Trx> {
+export function knexAdapter<Trx extends Transaction>(knex: Knex<Trx>): Adapter<Trx> {
   return {
     poolSize: poolSizeOf(knex.client?.config?.pool?.max),
     async query(trx, { strings, values }) {
+      // Knex's own refusal has no code, and would count as a lost connection.
+      if (trx.isCompleted?.()) throw new NoTransaction();
       // Knex returns the driver's own result.
       const result = await trx.raw(strings.join("?"), values);
       return Array.isArray(result) ? result[0] : (result as { rows: unknown }).rows;

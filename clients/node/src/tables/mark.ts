@@ -1,6 +1,6 @@
 // A handler's transaction carries a mark that ends with it, because a COMMIT succeeds even after the handler has
 // committed, rolled back, or caught an error that aborted the transaction.
-import { transactionKey } from "./anchor.js";
+import { NoTransaction, transactionKey } from "./anchor.js";
 import { isAborted, isMarkMissing } from "./failures.js";
 import { type Session, sql } from "./sql.js";
 
@@ -26,6 +26,6 @@ export async function unmark(db: Session): Promise<TransactionState> {
     return "intact";
   } catch (error) {
     if (isAborted(error)) return "aborted";
-    return isMarkMissing(error) ? "ended" : "lost";
+    return isMarkMissing(error) || error instanceof NoTransaction ? "ended" : "lost";
   }
 }
