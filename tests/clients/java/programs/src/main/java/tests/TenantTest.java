@@ -146,7 +146,7 @@ class TenantTest {
         @TallyListener(topic = "${topic}")
         void receive(Delivery delivery) {
             if (isFirst.getAndSet(false)) {
-                db.execute(App.ON_POSTGRES ? "SELECT pg_terminate_backend(pg_backend_pid())" : "KILL CONNECTION_ID()");
+                db.execute("SELECT pg_terminate_backend(pg_backend_pid())");
             }
             calls.seen.add(delivery.attempt());
         }
@@ -154,6 +154,7 @@ class TenantTest {
 
     @Test
     void anOutageThatIsOverIsNotTakenForABrokenTenant() throws Exception {
+        assumeTrue(App.ON_POSTGRES, "MariaDB's driver reports a killed connection as a timeout");
         var app = new App();
         app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> invocation.proceed());
         try (App started = app.start(ListenerTest.Calls.class, LosingItsConnection.class)) {
