@@ -30,6 +30,18 @@ test("a function is asked again after its token is rejected", async (t) => {
   assert.deepEqual(await service.received(), ["a"]);
 });
 
+test("a token's file is read as people save it", async (t) => {
+  const tokenFile = `${process.env.TEST_CERTIFICATES}/saved`;
+  const key = process.env.TEST_TOKEN;
+  const printed = `User: root\r\nAccess key:  ${key}\r\n`;
+  for (const content of [`"${key}"`, printed, `{"access_key": "${key}"}`, Buffer.from(`\ufeff${printed}`, "utf16le")]) {
+    writeFileSync(tokenFile, content);
+    await assert.doesNotReject(Service.start(t, "driver", { tls, tokenFile }));
+  }
+  writeFileSync(tokenFile, printed + printed);
+  await assert.rejects(Service.start(t, "driver", { tls, tokenFile }), /saved must hold one access key/);
+});
+
 test("half-written files leave the last token and certificate in use", async (t) => {
   const tokenFile = `${process.env.TEST_CERTIFICATES}/token`;
   const certFile = `${process.env.TEST_CERTIFICATES}/current.pem`;

@@ -5,6 +5,9 @@ import { now, within } from "../common/time.js";
 import { TallyError } from "../errors.js";
 
 const REREAD_MS = 1_000;
+/** Matches the access key in the saved output of `tallymq user create`, as a table or as JSON. */
+const PRINTED_KEY = /(?:^Access key:|"access_key":) *"?([\w-]+:\w+)/gm;
+const BARE_TOKEN = /^["']?([\w.:=+/-]+)["']?$/;
 
 export type TokenSettings = Pick<Settings, "token" | "tokenFile" | "timeoutMs">;
 
@@ -29,7 +32,7 @@ export class Tokens {
       return this.#fromFile;
     }
     if (token === undefined) return undefined;
-    return checkToken("`token`", typeof token === "function" ? await this.#ask(token) : token);
+    return checkToken(typeof token === "function" ? await this.#ask(token) : token);
   }
 
   /** Makes the next call read the file again. */
@@ -41,7 +44,7 @@ export class Tokens {
   #read(path: string): void {
     this.#readAt = now();
     try {
-      this.#fromFile = checkToken(path, readFileSync(path, "utf8"));
+      this.#fromFile = readToken(path);
     } catch (cause) {
       if (!this.#fromFile) throw new TallyError(`\`tokenFile\` is unusable: ${describe(cause)}`, { cause });
       this.problems.logRarely("warn", "`tokenFile` is unusable, so the last token stays in use", describe(cause));
@@ -60,8 +63,20 @@ export class Tokens {
   }
 }
 
+function readToken(path: string): string {
+  const bytes = readFileSync(path);
+  // PowerShell's `>` writes UTF-16.
+  const isUtf16 = bytes[0] === 0xff && bytes[1] === 0xfe;
+  const text = bytes.toString(isUtf16 ? "utf16le" : "utf8").trim();
+  const printed = [...text.matchAll(PRINTED_KEY)];
+  const match = printed.length === 1 ? printed[0] : BARE_TOKEN.exec(text);
+  const token = match?.[1];
+  check(token !== undefined, `${path} must hold one access key, as KEYID:SECRET, or one JWT.`);
+  return token;
+}
+
 /** Drops whitespace and a BOM. gRPC's own error for a bad token would quote it. */
-function checkToken(what: string, token: unknown): string {
-  check(typeof token === "string" && /^[ -~]+$/.test(token.trim()), `${what} must be one line of printable ASCII.`);
+function checkToken(token: unknown): string {
+  check(typeof token === "string" && /^[ -~]+$/.test(token.trim()), "`token` must be one line of printable ASCII.");
   return token.trim();
 }
