@@ -1,12 +1,16 @@
 package tallymq.internal.broker;
 
+import static java.nio.charset.StandardCharsets.UTF_16;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.io.FileInputStream;
 import java.io.IOException;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.function.Supplier;
+import java.util.regex.MatchResult;
+import java.util.regex.Pattern;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Problems;
 
@@ -14,6 +18,8 @@ import tallymq.internal.common.Problems;
 public final class TokenFile implements Supplier<String> {
     private static final Duration CACHED = Duration.ofSeconds(1);
     private static final int BYTES_MAX = 64 << 10;
+    /** The access key in the saved output of {@code tallymq user create}, as a table or as JSON. */
+    private static final Pattern PRINTED = Pattern.compile("(?m)(?:^Access key:|\"access_key\":) *\"?([\\w-]+:\\w+)");
 
     private final Path path;
     private final Problems warnings = new Problems();
@@ -50,11 +56,24 @@ public final class TokenFile implements Supplier<String> {
     private static String read(Path path) throws IOException {
         try (var file = new FileInputStream(path.toFile())) {
             byte[] bytes = file.readNBytes(BYTES_MAX + 1);
-            String text = new String(bytes, UTF_8).replace("\uFEFF", "").strip();
+            String text = decode(bytes).replace("\uFEFF", "").strip();
             if (text.isEmpty() || bytes.length > BYTES_MAX) {
                 throw new IOException(path + " is empty, or larger than " + BYTES_MAX + " bytes");
             }
+            List<MatchResult> printed = PRINTED.matcher(text).results().toList();
+            if (printed.size() == 1) {
+                return printed.get(0).group(1);
+            }
+            if (text.chars().anyMatch(each -> each <= ' ' || each > '~' || each == '"')) {
+                throw new IOException(path + " must hold one access key or JWT, without quotes or other text");
+            }
             return text;
         }
+    }
+
+    /** PowerShell writes UTF-16, whose byte order mark begins with a byte that UTF-8 never has. */
+    private static String decode(byte[] bytes) {
+        boolean isUtf16 = bytes.length > 0 && Byte.toUnsignedInt(bytes[0]) >= 0xFE;
+        return new String(bytes, isUtf16 ? UTF_16 : UTF_8);
     }
 }
