@@ -66,7 +66,7 @@ def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_server
 
     def publish(key=""):
         sender = rig.program.begin(f"click-{next(numbers)}")
-        assert sender.run("publish", topic="clicks", key=key or sender.label, label=sender.label) is None
+        assert sender.run("publish", topic="clicks", key=key, label=sender.label) is None
         sender.send("return")
         assert sender.outcome() == "committed"
         labels.append(sender.label)
@@ -76,8 +76,9 @@ def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_server
         return len({each.queue for each in broker.stored("clicks")}) == 4
 
     rig.wait_for("a message on each shard", uses_all_queues)
+    for key in "abcdefgh":
+        publish(key)
     rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
-    moved_key = next(each.key for each in broker.stored("clicks") if each.queue)
 
     def lose_the_reply(connection, is_request, chunk):
         if connection == 1 and not is_request and broker.transactions("in_doubt"):
@@ -86,13 +87,14 @@ def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_server
 
     # The old gateway gets the retry, and would store it on the first shard. The library must go on to the node.
     balancer.intercept = lose_the_reply
-    publish(moved_key)
+    publish()
     assert balancer.accepted == 3
 
     # A first attempt at the old gateway is repeated there without the layout.
     balancer.cut()
     rig.wait_for("a connection to the gateway", lambda: balancer.accepted == 4)
-    publish(moved_key)
+    publish()
 
     rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
     assert sorted(map(label_of, broker.stored("clicks"))) == sorted(labels)
+    assert {each.queue for each in broker.stored("clicks") if each.key} == {0}, "keys keep their released queue"

@@ -29,8 +29,10 @@ export class Layouts {
   }
 
   /** Puts layouts into the request, where they stay for its retries, and runs the call that sends it. */
-  async place<R>(request: { messages?: { topic?: string }[] }, call: () => Promise<R>): Promise<R> {
+  async place<R>(request: { messages?: { topic?: string; key?: string }[] }, call: () => Promise<R>): Promise<R> {
     const plain = request.messages ?? [];
+    // A layout can give a key another queue, and is not always at hand. A key must keep one queue.
+    if (plain.some(({ key }) => key)) return call();
     const topics = plain.map(({ topic = "" }) => this.#topic(topic));
     for (const topic of topics) await topic.ready;
     request.messages = plain.map((message, index) => {

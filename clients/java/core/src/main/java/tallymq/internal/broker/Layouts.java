@@ -41,6 +41,10 @@ public final class Layouts {
 
     /** Passes the messages with their layouts to {@code call}, and again without if the server is too old. */
     public <R> R place(List<Message> messages, Function<List<Message>, R> call) {
+        // A layout can give a key another queue, and is not always at hand. A key must keep one queue.
+        if (messages.stream().anyMatch(message -> !message.getKey().isEmpty())) {
+            return call.apply(messages);
+        }
         var lookups = new HashMap<String, CompletableFuture<String>>();
         // All lookups begin before the first is awaited.
         for (Message message : messages) {
