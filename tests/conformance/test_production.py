@@ -19,7 +19,7 @@ DATABASES = [
     pytest.param("mariadb", marks=[pytest.mark.needs_mariadb, pytest.mark.soak]),
 ]
 SOURCES = {
-    "Python": "sdk/*.py",
+    "Python": "sdk/**/*.py",
     "Go": "clients/go/*.go",
     "Java": "clients/java/*/src/main/java/**/*.java",
     "Node.js": "clients/node/src/*.ts",
