@@ -10,7 +10,7 @@ interface Sequelize<Transaction> {
   readonly config: { readonly pool?: { readonly max?: number } };
 }
 
-/** The transaction of a savepoint has a parent. */
+/** The transaction of a savepoint has a parent. Only the typings of Sequelize 7 declare this public field. */
 interface Nested {
   readonly parent?: Nested;
 }

@@ -5,8 +5,6 @@ import type { Outgoing } from "./encoding.js";
 import { describe, withoutParameters } from "./problems.js";
 import { check } from "./settings.js";
 
-/** The key of `suppressTracing` in @opentelemetry/core, which the API does not export. */
-const SUPPRESSION = "OpenTelemetry SDK Context Key SUPPRESS_TRACING";
 // The broker's limits, less some room for the key, the tag, the relay's header and the encoding.
 const HEADERS_MAX = 127;
 const HEADER_BYTES_MAX = 31 << 10;
@@ -23,11 +21,12 @@ type Api = typeof OpenTelemetry;
 type Span = OpenTelemetry.Span;
 
 const installed = loadApi();
+const suppressed = installed && suppress(installed.ROOT_CONTEXT);
 
 /** Runs the client's own work, and all that it starts, outside the caller's trace and without spans. */
 export function untraced<T>(work: () => T): T {
-  if (!installed) return work();
-  return installed.context.with(installed.ROOT_CONTEXT.setValue(installed.createContextKey(SUPPRESSION), true), work);
+  if (!installed || !suppressed) return work();
+  return installed.context.with(suppressed, work);
 }
 
 /** Makes the spans of messages, and carries their context in headers. While it is off, it only runs the work. */
@@ -98,6 +97,15 @@ function loadApi(): Api | undefined {
     return require("@opentelemetry/api");
   } catch {
     return undefined;
+  }
+}
+
+/** The API has no way to suppress spans. The package that has one comes with OpenTelemetry's SDK. */
+function suppress(context: OpenTelemetry.Context): OpenTelemetry.Context {
+  try {
+    return require("@opentelemetry/core").suppressTracing(context);
+  } catch {
+    return context;
   }
 }
 
