@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from tallymq._cluster.setup import Notice
 from tallymq._cluster.survey import Survey, shards_text
 from tallymq.proto import admin_pb2 as admin
-from tallymq.proto.zones import ignored_zones, missing_zones, stopped_shards
+from tallymq.proto.zones import ZoneWarning, ignored_zones, missing_zones, stopped_shards
 
 _MEMBERS = (admin.NODE_STAGE_JOINED, admin.NODE_STAGE_LEAVING)
 
@@ -48,13 +48,23 @@ def zone_losses(cluster_view: Survey, voters: Mapping[int, Set[str]]) -> list[Zo
 def zone_notices(cluster_view: Survey, losses: Sequence[ZoneLoss]) -> Iterator[Notice]:
     """Yield the zones whose loss would stop shards, and the reasons to doubt `losses`."""
     yield from _risks(losses)
+    for warning in zone_warnings(cluster_view):
+        yield "zones", warning.subject, warning.message, warning.action
+
+
+def member_zones(cluster_view: Survey) -> dict[str, str]:
+    """Return each member's zone, or "" if it has none."""
     # A bootstrap member has no stage and no zone until it is registered.
-    zones = {node: each.zone for node, each in cluster_view.addresses.items() if each.stage in _MEMBERS}
+    return {node: each.zone for node, each in cluster_view.addresses.items() if each.stage in _MEMBERS}
+
+
+def zone_warnings(cluster_view: Survey) -> list[ZoneWarning]:
+    """Return the warnings of missing and ignored zones."""
+    zones = member_zones(cluster_view)
     configured = {
         node: {each.node: each.zone for each in setup.member_zones} for node, setup in cluster_view.setups.items()
     }
-    for warning in (*missing_zones(zones), *ignored_zones(zones, configured)):
-        yield "zones", warning.subject, warning.message, warning.action
+    return [*missing_zones(zones), *ignored_zones(zones, configured)]
 
 
 def _risks(losses: Sequence[ZoneLoss]) -> Iterator[Notice]:

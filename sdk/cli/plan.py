@@ -28,5 +28,11 @@ def print_plan(printer: Printer, item: Item, steps: Sequence[PlanStep]) -> None:
 
 
 def plan_lines(steps: Sequence[PlanStep]) -> list[str]:
-    """Return a plan for people, a numbered line for each step."""
-    return [f"{number}. {plain_text(step.text)}" for number, step in enumerate(steps, 1)] or [NOTHING]
+    """Return a plan for people, a numbered line for each step and a line for each warning."""
+    lines = []
+    for number, step in enumerate(steps, 1):
+        # The server appends a plan's warnings to the text of its last step, where programs expect them.
+        text, *warnings = plain_text(step.text).split(" Warning: ")
+        lines.append(f"{number}. {text}")
+        lines.extend(f"Warning: {warning}" for warning in warnings)
+    return lines or [NOTHING]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator, Mapping
 
 import click
 
 from tallymq._base.formats import plain_text
+from tallymq._cluster.zones import member_zones
 from tallymq.admin import ClusterSize
 from tallymq.cli.command import Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.failure import after_change
@@ -73,8 +75,9 @@ def set_zone(run: Run, pairs: tuple[str, ...], dry_run: bool, yes: bool, waits: 
     """
     zones = _parse_zones(pairs)
     change = run.reader.set_zones(zones, dry_run=True)
-    for warning in change.warnings:
-        run.printer.say(plain_text(warning))
+    present = member_zones(run.reader.survey())
+    for line in (*_zone_changes(present, zones), *change.warnings):
+        run.printer.say(plain_text(line))
     if not dry_run:
         if change.steps:
             say_plan(run, change.steps)
@@ -122,13 +125,24 @@ def undrain(run: Run, name: str) -> None:
 
 def _parse_zones(pairs: tuple[str, ...]) -> dict[str, str]:
     zones: dict[str, str] = {}
-    for pair in pairs:
+    for pair in ",".join(each.strip(", ") for each in pairs).split(","):
         name, equals, zone = map(str.strip, pair.partition("="))
-        if not name or not equals:
+        if not name or not equals or "=" in zone:
             raise click.UsageError(f"{pair!r} is not NAME=ZONE, as in node-4=east.")
         if zones.setdefault(name, zone) != zone:
             raise click.UsageError(f"{name} is given two zones.")
     return zones
+
+
+def _zone_changes(present: Mapping[str, str], wanted: Mapping[str, str]) -> Iterator[str]:
+    """Yield each node's old and new zone, and then the zones that no node has yet, which may be mistyped."""
+    for name, zone in wanted.items():
+        old = present.get(name, "")
+        change = "stays" if zone == old else f"changes from {old or '(none)'} to"
+        yield f"The zone of {name} {change} {zone or '(none)'}."
+    if known := sorted(set(present.values()) - {""}):
+        for zone in sorted(set(wanted.values()) - {"", *known}):
+            yield f"Zone {zone} is new. The present zones are: {', '.join(known)}."
 
 
 def _resize(run: Run, question: str, *, dry_run: bool, yes: bool, waits: bool, **size: int) -> None:

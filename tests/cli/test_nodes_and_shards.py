@@ -142,7 +142,28 @@ def test_a_dry_run_of_set_zone_warns_and_changes_nothing(program: Tallymq) -> No
     assert program("node", "show", "node-1").data["zone"] is None
 
 
-@pytest.mark.parametrize(("pairs", "error"), [("node-1 a", "is not NAME=ZONE"), ("node-1=a node-1=b", "two zones")])
+def test_plans_show_changed_new_and_missing_zones(program: Tallymq) -> None:
+    healthy(program)
+    wait_for("the registry", lambda: all(node["stage"] for node in program("node", "list").data))
+    try:
+        assert program("node", "set-zone", "node-1=a,node-2=b", "--yes").code == 0
+        wait_for("the zone", lambda: program("node", "show", "node-2").data["zone"] == "b")
+        planned = program("node", "set-zone", "node-1=a,", "node-2=A,node-3=b", "--dry-run")
+        assert planned.err.splitlines()[:4] == [
+            "The zone of node-1 stays a.",
+            "The zone of node-2 changes from b to A.",
+            "The zone of node-3 changes from (none) to b.",
+            "Zone A is new. The present zones are: a, b.",
+        ]
+        assert "No zone is set for node-3" in program("cluster", "rebalance", "--dry-run").data["notes"][0]
+    finally:
+        program("node", "set-zone", "node-1=", "node-2=", "--yes")
+
+
+@pytest.mark.parametrize(
+    ("pairs", "error"),
+    [("node-1 a", "is not NAME=ZONE"), ("node-1=a;node-2=b", "is not NAME=ZONE"), ("node-1=a node-1=b", "two zones")],
+)
 def test_set_zone_names_a_wrong_argument(program: Tallymq, pairs: str, error: str) -> None:
     refused = program("node", "set-zone", *pairs.split())
     assert refused.code == 2

@@ -131,6 +131,14 @@ def test_programs_get_the_token_before_anything_is_waited_for(tallymq: Tallymq, 
     assert added.data == {"operation": ITEM, "token": TOKEN, "join_command": command, "steps": STEP_ITEMS}
 
 
+def test_each_warning_of_a_plan_has_its_own_line_except_for_programs(tallymq: Tallymq, server: Canned) -> None:
+    text = "node-4 leaves. Warning: one signer. Warning: No zone."
+    server.will("RemoveNode", admin.RemoveNodeReply(steps=[admin.PlanStep(text=text)]))
+    words = (*CHANGES["RemoveNode"], "--dry-run")
+    assert tallymq(*words).out == "1. node-4 leaves.\nWarning: one signer.\nWarning: No zone.\n"
+    assert tallymq(*words, "-o", "json").data["steps"][0]["text"] == text
+
+
 def test_a_removal_is_followed_to_its_end(tallymq: Tallymq, server: Canned) -> None:
     server.will(
         "GetOperation",

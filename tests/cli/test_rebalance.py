@@ -52,7 +52,9 @@ def test_an_interrupted_run_is_completed_by_the_next_and_a_third_changes_nothing
 
         with monkeypatch.context() as patch:
             patch.setattr(command, "read_placement", interrupt)
-            assert run_with_traffic("--yes").code == 130
+            interrupted = run_with_traffic("--yes")
+        assert interrupted.code == 130
+        assert "Run `tallymq cluster rebalance` again" in interrupted.err
         for number in range(4):
             operated.ask("shard", "transfer", str(number), "node-1", "--yes")
         done = run_with_traffic("--yes", "-o", "json")
@@ -62,6 +64,12 @@ def test_an_interrupted_run_is_completed_by_the_next_and_a_third_changes_nothing
         assert len({each.node for each in tally.admin.list_shards()}) == 3
         assert tally.admin.resize_cluster(dry_run=True).replication_factor == 5
         assert run_with_traffic("--yes", "-o", "json").data["steps"] == []
+
+        for number in range(4):
+            operated.ask("shard", "transfer", str(number), "node-1", "--yes")
+        for_people = run_with_traffic("--yes")
+        assert (for_people.err + for_people.out).count("SHARE BEFORE") == 1
+        assert for_people.out.startswith("Done.\nThe busiest node's share is now an estimated ")
 
 
 def test_it_refuses_while_the_nodes_change_or_one_is_down(operated, rebalance):

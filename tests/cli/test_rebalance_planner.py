@@ -20,14 +20,15 @@ CLICKS = TopicLoad("clicks", (1,) * 4, 1_000)
 ORDERS = TopicLoad("orders", (2,) * 4, 1_000, obstacle="it is ordered by key", ordered_by_key=True)
 
 
-def grown_to(node_count, *topics, shard_count=4, factor=3):
+def grown_to(node_count, *topics, shard_count=4, factor=3, zones=""):
     """A cluster that began with three nodes and four shards, with its replicas where the server puts them."""
     nodes = tuple(f"n{number}" for number in range(1, node_count + 1))
-    places = [NodePlace(node) for node in nodes]
+    zone_of = dict(zip(nodes, zones or [""] * node_count, strict=True))
+    places = [NodePlace(node, zone) for node, zone in zone_of.items()]
     voters = rebalance([nodes[:3]] * 3, places, factor)
     voters = rebalance(voters + [()] * (shard_count - 4), places, factor)
     shards = [Shard(sorted(each)[at % len(each)], tuple(sorted(each))) for at, each in enumerate(voters)]
-    return ClusterLoad(nodes, (Shard("n1", nodes[:5]), *shards), factor, topics)
+    return ClusterLoad(nodes, (Shard("n1", nodes[:5]), *shards), factor, topics, zones=zone_of)
 
 
 def notes_for(cluster):
@@ -83,13 +84,19 @@ def test_a_small_topic_is_not_spread_onto_the_busiest_node():
         (grown_to(9, replace(CLICKS, obstacle="of its senders", has_unused_queues=True)), "others need a new topic"),
         (grown_to(3, replace(CLICKS, obstacle="it has keys")), "`tallymq topic update clicks --queues 12`"),
         (grown_to(3, replace(CLICKS, is_busy=False)), "too little traffic"),
-        (grown_to(9, ORDERS, replace(CLICKS, is_busy=False)), "stays high"),
+        (grown_to(9, ORDERS, replace(CLICKS, is_busy=False)), "each topic is too quiet"),
         (grown_to(5, CLICKS, factor=5), "`tallymq shard set-replication-factor 3`"),
         (replace(grown_to(4, CLICKS), drained=frozenset({"n4"})), "`tallymq node undrain n4`"),
     ],
 )
 def test_the_plan_names_what_it_cannot_help(cluster, note):
     assert note in notes_for(cluster)
+
+
+def test_a_node_that_is_alone_in_its_zone_is_not_blamed_on_quiet_topics():
+    notes = notes_for(grown_to(5, CLICKS, shard_count=16, zones="abcab"))
+    assert "The share of n3 stays high. Its zone has fewer nodes" in notes
+    assert "too quiet" not in notes
 
 
 def test_only_a_difference_beyond_chance_counts_as_skew():

@@ -11,7 +11,9 @@ from dataclasses import replace
 
 import click
 
+from tallymq._base.formats import plain_text
 from tallymq._cluster.uneven_load import FIXED_SENDERS
+from tallymq._cluster.zones import zone_warnings
 from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, after_change
@@ -22,6 +24,7 @@ from tallymq.cli.rebalance.model import ClusterLoad
 from tallymq.cli.rebalance.planner import GOAL, Plan, limitations, make_plan
 from tallymq.cli.rebalance.reading import POLL_S, read_load, read_placement
 
+RESUME_HINT = "The finished steps remain. Run `tallymq cluster rebalance` again to continue."
 TRANSFER_ROUNDS_MAX = 10
 GROWTH_TIMEOUT_S_MIN = 60.0
 """Adding shards or queues waits for dozens of shards, on nodes that may be saturated."""
@@ -44,13 +47,22 @@ def rebalance(run: Run, dry_run: bool, yes: bool) -> None:
     """
     _require_no_operation(run)
     plan = make_plan(read_load(run))
-    if not dry_run and not plan.is_empty:
-        _print_plan(Printer("table", out=run.printer.err), plan)
-        confirm("Rebalance? Shards and queues cannot be removed again.", yes=yes)
-        with after_change("The finished steps remain, and `tallymq cluster rebalance` continues from there."):
-            plan = _carry_out(run, plan)
-        run.printer.say("Done. This is the result:")
-    _print_plan(run.printer, plan)
+    warnings = [f"Warning: {each.message} {each.action}" for each in zone_warnings(run.reader.survey())]
+    if dry_run or plan.is_empty:
+        _print_plan(run.printer, plan, warnings)
+        return
+    _print_plan(Printer("table", out=run.printer.err), plan, warnings)
+    confirm("Rebalance? Shards and queues cannot be removed again.", yes=yes)
+    try:
+        with after_change(RESUME_HINT):
+            done = _carry_out(run, plan)
+    except KeyboardInterrupt:
+        run.printer.say(RESUME_HINT)
+        raise
+    if run.printer.for_programs:
+        _print_plan(run.printer, done, warnings)
+    else:
+        _print_outcome(run.printer, plan.after, done.after)
 
 
 def _require_no_operation(run: Run) -> None:
@@ -117,9 +129,20 @@ def _steps(plan: Plan) -> list[Item]:
     return steps
 
 
-def _print_plan(printer: Printer, plan: Plan) -> None:
+def _print_outcome(printer: Printer, planned: ClusterLoad, reached: ClusterLoad) -> None:
+    """Print what the plan could not know, since the cluster chose the new shards' nodes."""
+    printer.heading("Done.")
+    if reached.topics:
+        printer.heading(f"The busiest node's share is now an estimated {max(reached.shares.values()):.0%}.")
+    shown = set(limitations(planned))
+    for note in limitations(reached):
+        if note not in shown:
+            printer.heading(note)
+
+
+def _print_plan(printer: Printer, plan: Plan, warnings: list[str]) -> None:
     steps = _steps(plan)
-    notes = list(limitations(plan.after))
+    notes = [*warnings, *limitations(plan.after)]
     if plan.grown_topics:
         names = ", ".join(topic.name for _, topic in plan.grown_topics)
         notes.append(f"A sample of the messages of {names} shows no key. A key that it has missed may change queues.")
@@ -136,4 +159,4 @@ def _print_plan(printer: Printer, plan: Plan) -> None:
     if plan.after.topics:
         printer.section(nodes, SHARE_COLUMNS)
     for note in notes:
-        printer.heading(f"\n{note}")
+        printer.heading(f"\n{plain_text(note)}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 METADATA_SHARD = 0
@@ -58,6 +58,8 @@ class ClusterLoad:
     topics: tuple[TopicLoad, ...] = ()
     drained: frozenset[str] = frozenset()
     metadata_takes_queues: bool = False
+    zones: Mapping[str, str] = field(default_factory=dict)
+    """Each node's zone. They explain a high share, but do not affect the plan."""
 
     @property
     def even_share(self) -> float:

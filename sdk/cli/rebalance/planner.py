@@ -128,7 +128,12 @@ def limitations(cluster: ClusterLoad) -> Iterator[str]:
         yield "Each topic has too little traffic to get more queues. Run this again under the usual load."
         return
     overloaded = cluster.overloaded(TOLERANCE)
-    explained = set[str]()
+    explained = {node for node in overloaded if _is_in_small_zone(node, cluster)}
+    for node in sorted(explained):
+        yield (
+            f"The share of {node} stays high. Its zone has fewer nodes than others, but a replica of every shard. "
+            "Add a node to that zone."
+        )
     for topic in cluster.topics:
         # The nodes on which this topic weighs more than an evenly spread one would.
         nodes = set(overloaded).intersection(replace(cluster, topics=(topic,)).overloaded(TOLERANCE))
@@ -140,6 +145,14 @@ def limitations(cluster: ClusterLoad) -> Iterator[str]:
             f"The share of {', '.join(unexplained)} stays high. "
             "Existing queues never move, and each topic is too quiet for more, or would gain too little from them."
         )
+
+
+def _is_in_small_zone(node: str, cluster: ClusterLoad) -> bool:
+    """Return whether the node's zone holds every shard, and has too few nodes to do so with an even share each."""
+    peers = {each for each in cluster.nodes if cluster.zones.get(each) == cluster.zones.get(node)}
+    holds_every_shard = all(peers.intersection(shard.voters) for shard in cluster.shards[1:])
+    is_forced = len(set(cluster.zones.values())) <= cluster.replication_factor
+    return holds_every_shard and is_forced and len(peers) * cluster.replication_factor < len(cluster.nodes)
 
 
 def _remedy(topic: TopicLoad, cluster: ClusterLoad) -> str:

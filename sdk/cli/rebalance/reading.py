@@ -9,6 +9,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from tallymq._base.topics import QUEUES_MAX
+from tallymq._cluster.zones import member_zones
 from tallymq.admin import Admin, Flows, Queue, Topic
 from tallymq.cli.admin import CommandAdmin
 from tallymq.cli.command import Run
@@ -44,7 +45,7 @@ def read_placement(run: Run) -> ClusterLoad:
             nodes = tuple(answer.node for answer in survey.answers)
             shards = tuple(Shard(answer.node, tuple(report.voters)) for answer, report in leaders.values())
             drained = frozenset(node for node, status in survey.addresses.items() if status.drained and node in nodes)
-            return ClusterLoad(nodes, shards, size.replication_factor, drained=drained)
+            return ClusterLoad(nodes, shards, size.replication_factor, drained=drained, zones=member_zones(survey))
         progress = f"Waiting for the replicas or the leader of {len(unsettled)} of {size.shard_count} shards."
         if progress != said:
             run.printer.say(progress)

@@ -127,7 +127,9 @@ def zone_warnings(
     zones = {place.name: place.zone for place in places}
     warnings = []
     for each in missing_zones(zones):
-        action = "Give it one with --zone." if each.subject == joining else each.action
+        action = each.action
+        if each.subject == joining:
+            action = f"Give it one with --zone, or afterwards with `tallymq node set-zone {joining}=ZONE`."
         warnings.append(f"Warning: {each.message} {action}")
     voters = {number: each.voters for number, each in desired.items()}
     names = sorted(set(zones.values()) - {""})

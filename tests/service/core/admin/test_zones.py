@@ -29,6 +29,7 @@ async def plan_of_adding(node, zone):
 
 async def test_a_plan_warns_of_a_missing_zone_and_of_one_that_shards_would_depend_on(node):
     assert "No zone is set for node-4" in await plan_of_adding(node, "")
+    assert "`tallymq node set-zone node-4=ZONE`" in await plan_of_adding(node, "")
     assert "The loss of zone a would stop shards 0, 1, 2, 3" in await plan_of_adding(node, "a")
     assert "zone" not in await plan_of_adding(node, "d")
 
