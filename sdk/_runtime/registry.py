@@ -457,16 +457,21 @@ class Registry(ABC):
         _check_time_limits(handler_timeout_s, abandon_after_s)
         spec = replace(spec, concurrency=concurrency, timeout_s=handler_timeout_s, abandon_after_s=abandon_after_s)
         spec = replace(spec, batch=batch or group_commit, group_commit=group_commit > 0)
+        return self._handler_decorator(spec, inbox, takes_batch=batch > 0, decode=decode)
+
+    def _handler_decorator(
+        self, spec: ConsumerSpec, inbox: object, *, takes_batch: bool, decode: bool | None
+    ) -> Callable[[AnyHandler], AnyHandler]:
         source = self._inbox if inbox is None else None if inbox is False else self._inbox_source(inbox)
 
         def register(handler: AnyHandler) -> AnyHandler:
             check_function(handler, "handler")
-            signature = signature_of(handler, batch=batch > 0, decode=decode)
+            signature = signature_of(handler, batch=takes_batch, decode=decode)
             warn_if_not_decoded(handler, signature)
             used = source if signature.wants_database else None
             self._add(replace(spec, handler=handler, signature=signature, source=used, identify=identity_of(handler)))
             if self.settings.service and source is not None and not (signature.wants_database or spec.broadcast):
-                log.warning(_WITHOUT_DB, name_of(handler), topic)
+                log.warning(_WITHOUT_DB, name_of(handler), spec.topic)
             return handler
 
         return register
