@@ -18,6 +18,7 @@ from tallymq.proto.broker_logic.decoding import batches_of
 from tallymq.proto.broker_logic.layout import _priorities_of
 from tallymq.proto.broker_logic.model import Handle
 from tallymq.service.core.errors import Refused
+from tallymq.service.core.simple import layouts
 from tallymq.service.core.simple.tokens import CHECKSUM_BYTES, Tokens
 from tallymq.service.fronts.grpc import fields
 
@@ -89,6 +90,19 @@ def token_seeds() -> list[bytes]:
     tokens = Tokens("cluster")
     made = tokens.transaction_id("bank", Handle(1, 2, 3, 4, 5, 6)), tokens.receipt("readers", "orders", 1, 2, 3)
     return [seed for token in made for seed in (token.encode(), urlsafe_b64decode(token + "==")[:-CHECKSUM_BYTES])]
+
+
+def read_layout(data: bytes) -> None:
+    """Read a message's layout. One that is accepted names the topic that the caller is authorized for."""
+    text = data.decode(errors="replace")
+    topic = layouts.topic_of_layout(text)
+    with suppress(Refused):
+        assert layouts._decode(topic, text).topic == topic
+
+
+def layout_seeds() -> list[bytes]:
+    """A layout without avoided shards, and one with two."""
+    return [b"clicks:17:12", b"acme/clicks:17:12:3:5"]
 
 
 @cache
