@@ -170,7 +170,7 @@ class CheckedMessage(_message.Message):
     def __init__(self, id: _Optional[str] = ..., topic: _Optional[str] = ..., key: _Optional[str] = ..., tag: _Optional[str] = ..., headers: _Optional[_Mapping[str, str]] = ..., body: _Optional[bytes] = ..., compression: _Optional[str] = ...) -> None: ...
 
 class ReceiveRequest(_message.Message):
-    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "refund_expired", "manual_attempts")
+    __slots__ = ("topic", "consumer_group", "max_messages", "wait_ms", "lease_ms", "start_at_latest", "start_at_time_ms", "tags", "where", "decompress", "refund_expired", "manual_attempts", "max_per_key")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
     MAX_MESSAGES_FIELD_NUMBER: _ClassVar[int]
@@ -183,6 +183,7 @@ class ReceiveRequest(_message.Message):
     DECOMPRESS_FIELD_NUMBER: _ClassVar[int]
     REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     MANUAL_ATTEMPTS_FIELD_NUMBER: _ClassVar[int]
+    MAX_PER_KEY_FIELD_NUMBER: _ClassVar[int]
     topic: str
     consumer_group: str
     max_messages: int
@@ -195,7 +196,8 @@ class ReceiveRequest(_message.Message):
     decompress: bool
     refund_expired: bool
     manual_attempts: bool
-    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., refund_expired: bool = ..., manual_attempts: bool = ...) -> None: ...
+    max_per_key: int
+    def __init__(self, topic: _Optional[str] = ..., consumer_group: _Optional[str] = ..., max_messages: _Optional[int] = ..., wait_ms: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., start_at_time_ms: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., decompress: bool = ..., refund_expired: bool = ..., manual_attempts: bool = ..., max_per_key: _Optional[int] = ...) -> None: ...
 
 class ReceiveReply(_message.Message):
     __slots__ = ("messages",)
@@ -317,10 +319,12 @@ class NackRequest(_message.Message):
     def __init__(self, receipts: _Optional[_Iterable[str]] = ..., delay_ms: _Optional[int] = ..., reason: _Optional[str] = ..., dead_letter: bool = ...) -> None: ...
 
 class ReleaseLeaseRequest(_message.Message):
-    __slots__ = ("receipts",)
+    __slots__ = ("receipts", "delay_ms")
     RECEIPTS_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     receipts: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, receipts: _Optional[_Iterable[str]] = ...) -> None: ...
+    delay_ms: int
+    def __init__(self, receipts: _Optional[_Iterable[str]] = ..., delay_ms: _Optional[int] = ...) -> None: ...
 
 class ExtendLeaseRequest(_message.Message):
     __slots__ = ("receipts", "lease_ms", "begin_attempt")
@@ -333,5 +337,7 @@ class ExtendLeaseRequest(_message.Message):
     def __init__(self, receipts: _Optional[_Iterable[str]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: bool = ...) -> None: ...
 
 class SettleReply(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("delayed",)
+    DELAYED_FIELD_NUMBER: _ClassVar[int]
+    delayed: bool
+    def __init__(self, delayed: bool = ...) -> None: ...

@@ -161,7 +161,7 @@ class BrokerServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Release(self, request, context):
-        """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive.
+        """Gives messages back without using an attempt. They are due again at once, or after delay_ms.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -55,7 +55,7 @@ class BrokerStub:
     Nack: _grpc.UnaryUnaryMultiCallable[_broker_pb2.NackRequest, _broker_pb2.SettleReply]
     """Schedules messages for redelivery, or makes them dead letters after their last attempt."""
     Release: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ReleaseLeaseRequest, _broker_pb2.SettleReply]
-    """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive."""
+    """Gives messages back without using an attempt. They are due again at once, or after delay_ms."""
     Extend: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ExtendLeaseRequest, _broker_pb2.SettleReply]
     """Gives the consumer more time. The receipts stay valid."""
 
@@ -84,7 +84,7 @@ class BrokerAsyncStub(BrokerStub):
     Nack: _aio.UnaryUnaryMultiCallable[_broker_pb2.NackRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
     """Schedules messages for redelivery, or makes them dead letters after their last attempt."""
     Release: _aio.UnaryUnaryMultiCallable[_broker_pb2.ReleaseLeaseRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
-    """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive."""
+    """Gives messages back without using an attempt. They are due again at once, or after delay_ms."""
     Extend: _aio.UnaryUnaryMultiCallable[_broker_pb2.ExtendLeaseRequest, _broker_pb2.SettleReply]  # type: ignore[assignment]
     """Gives the consumer more time. The receipts stay valid."""
 
@@ -182,7 +182,7 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_pb2.ReleaseLeaseRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.SettleReply, _abc.Awaitable[_broker_pb2.SettleReply]]:
-        """Gives messages back without using an attempt. They are due again at once, so pause before the next Receive."""
+        """Gives messages back without using an attempt. They are due again at once, or after delay_ms."""
 
     @_abc_1.abstractmethod
     def Extend(

@@ -552,12 +552,14 @@ class HandlerConflict(_message.Message):
     def __init__(self, consumer_group: _Optional[str] = ..., topic: _Optional[str] = ..., handlers: _Optional[_Iterable[_Union[Handler, _Mapping]]] = ..., duration_ms: _Optional[int] = ..., is_lasting: bool = ..., message: _Optional[str] = ...) -> None: ...
 
 class Credit(_message.Message):
-    __slots__ = ("records", "record_bytes")
+    __slots__ = ("records", "record_bytes", "key_run_max")
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     RECORD_BYTES_FIELD_NUMBER: _ClassVar[int]
+    KEY_RUN_MAX_FIELD_NUMBER: _ClassVar[int]
     records: int
     record_bytes: int
-    def __init__(self, records: _Optional[int] = ..., record_bytes: _Optional[int] = ...) -> None: ...
+    key_run_max: int
+    def __init__(self, records: _Optional[int] = ..., record_bytes: _Optional[int] = ..., key_run_max: _Optional[int] = ...) -> None: ...
 
 class SubscribeReply(_message.Message):
     __slots__ = ("correlation", "delivery", "lease", "refusal", "more_deliveries", "open_leases", "heartbeat", "handler_conflict")
@@ -772,6 +774,16 @@ class ReleaseRequest(_message.Message):
     consumer_group: str
     ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
     def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
+
+class PostponeRequest(_message.Message):
+    __slots__ = ("consumer_group", "ranges", "delay_ms")
+    CONSUMER_GROUP_FIELD_NUMBER: _ClassVar[int]
+    RANGES_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
+    consumer_group: str
+    ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
+    delay_ms: int
+    def __init__(self, consumer_group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ...) -> None: ...
 
 class JoinGroupRequest(_message.Message):
     __slots__ = ("consumer_group", "topic", "shard", "start_at", "start_at_time_ms")

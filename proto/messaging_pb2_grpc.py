@@ -95,6 +95,11 @@ class MessagingStub(object):
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.ReleaseRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
                 )
+        self.Postpone = channel.unary_unary(
+                '/tallymq.v1.Messaging/Postpone',
+                request_serializer=tallymq_dot_proto_dot_messaging__pb2.PostponeRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
+                )
         self.JoinGroup = channel.unary_unary(
                 '/tallymq.v1.Messaging/JoinGroup',
                 request_serializer=tallymq_dot_proto_dot_messaging__pb2.JoinGroupRequest.SerializeToString,
@@ -228,6 +233,13 @@ class MessagingServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Postpone(self, request, context):
+        """Returns messages for a later delivery, without using an attempt.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def JoinGroup(self, request, context):
         """Fixes a group's starting position before it consumes.
         """
@@ -331,6 +343,11 @@ def add_MessagingServicer_to_server(servicer, server):
             'Release': grpc.unary_unary_rpc_method_handler(
                     servicer.Release,
                     request_deserializer=tallymq_dot_proto_dot_messaging__pb2.ReleaseRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.SerializeToString,
+            ),
+            'Postpone': grpc.unary_unary_rpc_method_handler(
+                    servicer.Postpone,
+                    request_deserializer=tallymq_dot_proto_dot_messaging__pb2.PostponeRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_messaging__pb2.LeaseReply.SerializeToString,
             ),
             'JoinGroup': grpc.unary_unary_rpc_method_handler(
@@ -627,6 +644,23 @@ class Messaging(object):
             metadata=None):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Messaging/Release',
             tallymq_dot_proto_dot_messaging__pb2.ReleaseRequest.SerializeToString,
+            tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def Postpone(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Messaging/Postpone',
+            tallymq_dot_proto_dot_messaging__pb2.PostponeRequest.SerializeToString,
             tallymq_dot_proto_dot_messaging__pb2.LeaseReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)

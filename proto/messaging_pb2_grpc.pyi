@@ -89,6 +89,8 @@ class MessagingStub:
     """Extends leases."""
     Release: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.ReleaseRequest, _messaging_pb2.LeaseReply]
     """Returns unhandled messages without using an attempt."""
+    Postpone: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.PostponeRequest, _messaging_pb2.LeaseReply]
+    """Returns messages for a later delivery, without using an attempt."""
     JoinGroup: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.JoinGroupRequest, _messaging_pb2.JoinGroupReply]
     """Fixes a group's starting position before it consumes."""
     Route: _grpc.UnaryUnaryMultiCallable[_messaging_pb2.RouteRequest, _messaging_pb2.RouteReply]
@@ -135,6 +137,8 @@ class MessagingAsyncStub(MessagingStub):
     """Extends leases."""
     Release: _aio.UnaryUnaryMultiCallable[_messaging_pb2.ReleaseRequest, _messaging_pb2.LeaseReply]  # type: ignore[assignment]
     """Returns unhandled messages without using an attempt."""
+    Postpone: _aio.UnaryUnaryMultiCallable[_messaging_pb2.PostponeRequest, _messaging_pb2.LeaseReply]  # type: ignore[assignment]
+    """Returns messages for a later delivery, without using an attempt."""
     JoinGroup: _aio.UnaryUnaryMultiCallable[_messaging_pb2.JoinGroupRequest, _messaging_pb2.JoinGroupReply]  # type: ignore[assignment]
     """Fixes a group's starting position before it consumes."""
     Route: _aio.UnaryUnaryMultiCallable[_messaging_pb2.RouteRequest, _messaging_pb2.RouteReply]  # type: ignore[assignment]
@@ -274,6 +278,14 @@ class MessagingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_messaging_pb2.LeaseReply, _abc.Awaitable[_messaging_pb2.LeaseReply]]:
         """Returns unhandled messages without using an attempt."""
+
+    @_abc_1.abstractmethod
+    def Postpone(
+        self,
+        request: _messaging_pb2.PostponeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_messaging_pb2.LeaseReply, _abc.Awaitable[_messaging_pb2.LeaseReply]]:
+        """Returns messages for a later delivery, without using an attempt."""
 
     @_abc_1.abstractmethod
     def JoinGroup(

@@ -934,8 +934,11 @@ type ReceiveRequest struct {
 	// With refund_expired, for a process that runs several handlers at once: suspects may come with other messages, and
 	// use no attempt until the consumer calls Extend with begin_attempt. It must then run the suspect alone.
 	ManualAttempts bool `protobuf:"varint,13,opt,name=manual_attempts,json=manualAttempts,proto3" json:"manual_attempts,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// On a key-ordered topic: up to 1,000 messages of one key, in order; default 1. Handle them in that order. If one
+	// fails, Ack those before it, then Nack it and drop those after it. A server before 0.7.0 ignores this field.
+	MaxPerKey     uint32 `protobuf:"varint,14,opt,name=max_per_key,json=maxPerKey,proto3" json:"max_per_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReceiveRequest) Reset() {
@@ -1050,6 +1053,13 @@ func (x *ReceiveRequest) GetManualAttempts() bool {
 		return x.ManualAttempts
 	}
 	return false
+}
+
+func (x *ReceiveRequest) GetMaxPerKey() uint32 {
+	if x != nil {
+		return x.MaxPerKey
+	}
+	return 0
 }
 
 type ReceiveReply struct {
@@ -1627,6 +1637,7 @@ func (x *NackRequest) GetDeadLetter() bool {
 type ReleaseLeaseRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Receipts      []string               `protobuf:"bytes,1,rep,name=receipts,proto3" json:"receipts,omitempty"`
+	DelayMs       uint32                 `protobuf:"varint,2,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"` // Postpones the messages, by up to 86,400,000. Check `delayed` in the reply.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1666,6 +1677,13 @@ func (x *ReleaseLeaseRequest) GetReceipts() []string {
 		return x.Receipts
 	}
 	return nil
+}
+
+func (x *ReleaseLeaseRequest) GetDelayMs() uint32 {
+	if x != nil {
+		return x.DelayMs
+	}
+	return 0
 }
 
 type ExtendLeaseRequest struct {
@@ -1730,6 +1748,7 @@ func (x *ExtendLeaseRequest) GetBeginAttempt() bool {
 
 type SettleReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Delayed       bool                   `protobuf:"varint,1,opt,name=delayed,proto3" json:"delayed,omitempty"` // Release has applied delay_ms. A server before 0.7.0 releases without a delay.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1762,6 +1781,13 @@ func (x *SettleReply) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SettleReply.ProtoReflect.Descriptor instead.
 func (*SettleReply) Descriptor() ([]byte, []int) {
 	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *SettleReply) GetDelayed() bool {
+	if x != nil {
+		return x.Delayed
+	}
+	return false
 }
 
 var File_tallymq_proto_broker_proto protoreflect.FileDescriptor
@@ -1843,7 +1869,7 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\vcompression\x18\a \x01(\tR\vcompression\x1a:\n" +
 	"\fHeadersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8f\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xaf\x03\n" +
 	"\x0eReceiveRequest\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0econsumer_group\x18\x02 \x01(\tR\rconsumerGroup\x12!\n" +
@@ -1858,7 +1884,8 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"decompress\x18\v \x01(\bR\n" +
 	"decompress\x12%\n" +
 	"\x0erefund_expired\x18\f \x01(\bR\rrefundExpired\x12'\n" +
-	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\"G\n" +
+	"\x0fmanual_attempts\x18\r \x01(\bR\x0emanualAttempts\x12\x1e\n" +
+	"\vmax_per_key\x18\x0e \x01(\rR\tmaxPerKey\"G\n" +
 	"\fReceiveReply\x127\n" +
 	"\bmessages\x18\x01 \x03(\v2\x1b.tallymq.v1.ReceivedMessageR\bmessages\"\xb4\x06\n" +
 	"\x0fReceivedMessage\x12\x0e\n" +
@@ -1916,14 +1943,16 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x12\x1f\n" +
 	"\vdead_letter\x18\x04 \x01(\bR\n" +
-	"deadLetter\"1\n" +
+	"deadLetter\"L\n" +
 	"\x13ReleaseLeaseRequest\x12\x1a\n" +
-	"\breceipts\x18\x01 \x03(\tR\breceipts\"p\n" +
+	"\breceipts\x18\x01 \x03(\tR\breceipts\x12\x19\n" +
+	"\bdelay_ms\x18\x02 \x01(\rR\adelayMs\"p\n" +
 	"\x12ExtendLeaseRequest\x12\x1a\n" +
 	"\breceipts\x18\x01 \x03(\tR\breceipts\x12\x19\n" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12#\n" +
-	"\rbegin_attempt\x18\x03 \x01(\bR\fbeginAttempt\"\r\n" +
-	"\vSettleReply2\xfc\x06\n" +
+	"\rbegin_attempt\x18\x03 \x01(\bR\fbeginAttempt\"'\n" +
+	"\vSettleReply\x12\x18\n" +
+	"\adelayed\x18\x01 \x01(\bR\adelayed2\xfc\x06\n" +
 	"\x06Broker\x126\n" +
 	"\x04Send\x12\x17.tallymq.v1.SendRequest\x1a\x15.tallymq.v1.SendReply\x12E\n" +
 	"\tGetLayout\x12\x1c.tallymq.v1.GetLayoutRequest\x1a\x1a.tallymq.v1.GetLayoutReply\x12<\n" +

@@ -62,7 +62,7 @@ type BrokerClient interface {
 	Ack(ctx context.Context, in *AckRequest, opts ...grpc.CallOption) (*SettleReply, error)
 	// Schedules messages for redelivery, or makes them dead letters after their last attempt.
 	Nack(ctx context.Context, in *NackRequest, opts ...grpc.CallOption) (*SettleReply, error)
-	// Gives messages back without using an attempt. They are due again at once, so pause before the next Receive.
+	// Gives messages back without using an attempt. They are due again at once, or after delay_ms.
 	Release(ctx context.Context, in *ReleaseLeaseRequest, opts ...grpc.CallOption) (*SettleReply, error)
 	// Gives the consumer more time. The receipts stay valid.
 	Extend(ctx context.Context, in *ExtendLeaseRequest, opts ...grpc.CallOption) (*SettleReply, error)
@@ -240,7 +240,7 @@ type BrokerServer interface {
 	Ack(context.Context, *AckRequest) (*SettleReply, error)
 	// Schedules messages for redelivery, or makes them dead letters after their last attempt.
 	Nack(context.Context, *NackRequest) (*SettleReply, error)
-	// Gives messages back without using an attempt. They are due again at once, so pause before the next Receive.
+	// Gives messages back without using an attempt. They are due again at once, or after delay_ms.
 	Release(context.Context, *ReleaseLeaseRequest) (*SettleReply, error)
 	// Gives the consumer more time. The receipts stay valid.
 	Extend(context.Context, *ExtendLeaseRequest) (*SettleReply, error)

@@ -3677,7 +3677,11 @@ type Credit struct {
 	// Additional records. [records, 0 to 1,000,000]
 	Records uint32 `protobuf:"varint,1,opt,name=records,proto3" json:"records,omitempty"`
 	// Additional bytes of encoded records. One delivery may exceed the remaining credit. [bytes, 0 to 1,073,741,824]
-	RecordBytes   uint64 `protobuf:"varint,2,opt,name=record_bytes,json=recordBytes,proto3" json:"record_bytes,omitempty"`
+	RecordBytes uint64 `protobuf:"varint,2,opt,name=record_bytes,json=recordBytes,proto3" json:"record_bytes,omitempty"`
+	// From now on, this replaces SubscribeStart.key_records_max, with the same duties; 0 = no change. Such leases also
+	// reserve fencing tokens: the n-th message (from 0) of a key in one lease has the token Delivery.lease + n. Ignored
+	// while a node or the gateway runs a version before 0.7.0. [records, 0 to 1,024]
+	KeyRunMax     uint32 `protobuf:"varint,3,opt,name=key_run_max,json=keyRunMax,proto3" json:"key_run_max,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3722,6 +3726,13 @@ func (x *Credit) GetRecords() uint32 {
 func (x *Credit) GetRecordBytes() uint64 {
 	if x != nil {
 		return x.RecordBytes
+	}
+	return 0
+}
+
+func (x *Credit) GetKeyRunMax() uint32 {
+	if x != nil {
+		return x.KeyRunMax
 	}
 	return 0
 }
@@ -4999,6 +5010,71 @@ func (x *ReleaseRequest) GetRanges() []*LeasedRange {
 	return nil
 }
 
+// Like ReleaseRequest, for messages whose handler asks to wait. They keep their key locks and are no longer suspects.
+// It changes nothing on a server before 0.7.0 (UNIMPLEMENTED), or while a node is that old (UPGRADE_UNFINISHED).
+type PostponeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the consumer group. [name, 1 to 255 bytes]
+	ConsumerGroup string `protobuf:"bytes,1,opt,name=consumer_group,json=consumerGroup,proto3" json:"consumer_group,omitempty"`
+	// The ranges, all on the same shard. [1 to 1,024 elements]
+	Ranges []*LeasedRange `protobuf:"bytes,2,rep,name=ranges,proto3" json:"ranges,omitempty"`
+	// The minimum delay before redelivery. [ms, 1 to 86,400,000]
+	DelayMs       uint32 `protobuf:"varint,3,opt,name=delay_ms,json=delayMs,proto3" json:"delay_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PostponeRequest) Reset() {
+	*x = PostponeRequest{}
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PostponeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PostponeRequest) ProtoMessage() {}
+
+func (x *PostponeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PostponeRequest.ProtoReflect.Descriptor instead.
+func (*PostponeRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{57}
+}
+
+func (x *PostponeRequest) GetConsumerGroup() string {
+	if x != nil {
+		return x.ConsumerGroup
+	}
+	return ""
+}
+
+func (x *PostponeRequest) GetRanges() []*LeasedRange {
+	if x != nil {
+		return x.Ranges
+	}
+	return nil
+}
+
+func (x *PostponeRequest) GetDelayMs() uint32 {
+	if x != nil {
+		return x.DelayMs
+	}
+	return 0
+}
+
 // Gives a group a durable position on every queue of a topic on one shard, and leases nothing. Existing positions do
 // not change. Send it to the shard's leader. Once every shard of the topic has replied, the group receives everything
 // that is published later.
@@ -5020,7 +5096,7 @@ type JoinGroupRequest struct {
 
 func (x *JoinGroupRequest) Reset() {
 	*x = JoinGroupRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5108,7 @@ func (x *JoinGroupRequest) String() string {
 func (*JoinGroupRequest) ProtoMessage() {}
 
 func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[57]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5121,7 @@ func (x *JoinGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupRequest.ProtoReflect.Descriptor instead.
 func (*JoinGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *JoinGroupRequest) GetConsumerGroup() string {
@@ -5092,7 +5168,7 @@ type JoinGroupReply struct {
 
 func (x *JoinGroupReply) Reset() {
 	*x = JoinGroupReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5104,7 +5180,7 @@ func (x *JoinGroupReply) String() string {
 func (*JoinGroupReply) ProtoMessage() {}
 
 func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[58]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5117,7 +5193,7 @@ func (x *JoinGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinGroupReply.ProtoReflect.Descriptor instead.
 func (*JoinGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{59}
 }
 
 // The result for each range.
@@ -5131,7 +5207,7 @@ type LeaseReply struct {
 
 func (x *LeaseReply) Reset() {
 	*x = LeaseReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5143,7 +5219,7 @@ func (x *LeaseReply) String() string {
 func (*LeaseReply) ProtoMessage() {}
 
 func (x *LeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[59]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5156,7 +5232,7 @@ func (x *LeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseReply.ProtoReflect.Descriptor instead.
 func (*LeaseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *LeaseReply) GetResults() []LeaseResult {
@@ -5177,7 +5253,7 @@ type RouteRequest struct {
 
 func (x *RouteRequest) Reset() {
 	*x = RouteRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5189,7 +5265,7 @@ func (x *RouteRequest) String() string {
 func (*RouteRequest) ProtoMessage() {}
 
 func (x *RouteRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[60]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5202,7 +5278,7 @@ func (x *RouteRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteRequest.ProtoReflect.Descriptor instead.
 func (*RouteRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RouteRequest) GetTopics() []string {
@@ -5221,7 +5297,7 @@ type WatchRoutesRequest struct {
 
 func (x *WatchRoutesRequest) Reset() {
 	*x = WatchRoutesRequest{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5233,7 +5309,7 @@ func (x *WatchRoutesRequest) String() string {
 func (*WatchRoutesRequest) ProtoMessage() {}
 
 func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[61]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5246,7 +5322,7 @@ func (x *WatchRoutesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchRoutesRequest.ProtoReflect.Descriptor instead.
 func (*WatchRoutesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
 }
 
 // Routing metadata from the responding node's local state. It may be stale, so a new topic may be missing.
@@ -5281,7 +5357,7 @@ type RouteReply struct {
 
 func (x *RouteReply) Reset() {
 	*x = RouteReply{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5293,7 +5369,7 @@ func (x *RouteReply) String() string {
 func (*RouteReply) ProtoMessage() {}
 
 func (x *RouteReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[62]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5306,7 +5382,7 @@ func (x *RouteReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteReply.ProtoReflect.Descriptor instead.
 func (*RouteReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *RouteReply) GetCluster() string {
@@ -5394,7 +5470,7 @@ type RouteNode struct {
 
 func (x *RouteNode) Reset() {
 	*x = RouteNode{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5406,7 +5482,7 @@ func (x *RouteNode) String() string {
 func (*RouteNode) ProtoMessage() {}
 
 func (x *RouteNode) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[63]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5419,7 +5495,7 @@ func (x *RouteNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteNode.ProtoReflect.Descriptor instead.
 func (*RouteNode) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RouteNode) GetNode() string {
@@ -5458,7 +5534,7 @@ type RouteShard struct {
 
 func (x *RouteShard) Reset() {
 	*x = RouteShard{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5470,7 +5546,7 @@ func (x *RouteShard) String() string {
 func (*RouteShard) ProtoMessage() {}
 
 func (x *RouteShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[64]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5483,7 +5559,7 @@ func (x *RouteShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteShard.ProtoReflect.Descriptor instead.
 func (*RouteShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RouteShard) GetShard() uint32 {
@@ -5528,7 +5604,7 @@ type RouteTopic struct {
 
 func (x *RouteTopic) Reset() {
 	*x = RouteTopic{}
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5540,7 +5616,7 @@ func (x *RouteTopic) String() string {
 func (*RouteTopic) ProtoMessage() {}
 
 func (x *RouteTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_messaging_proto_msgTypes[65]
+	mi := &file_tallymq_proto_messaging_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5553,7 +5629,7 @@ func (x *RouteTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RouteTopic.ProtoReflect.Descriptor instead.
 func (*RouteTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_messaging_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RouteTopic) GetTopic() string {
@@ -5835,10 +5911,11 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"durationMs\x12\x1d\n" +
 	"\n" +
 	"is_lasting\x18\x05 \x01(\bR\tisLasting\x12\x18\n" +
-	"\amessage\x18\x06 \x01(\tR\amessage\"E\n" +
+	"\amessage\x18\x06 \x01(\tR\amessage\"e\n" +
 	"\x06Credit\x12\x18\n" +
 	"\arecords\x18\x01 \x01(\rR\arecords\x12!\n" +
-	"\frecord_bytes\x18\x02 \x01(\x04R\vrecordBytes\"\xaf\x03\n" +
+	"\frecord_bytes\x18\x02 \x01(\x04R\vrecordBytes\x12\x1e\n" +
+	"\vkey_run_max\x18\x03 \x01(\rR\tkeyRunMax\"\xaf\x03\n" +
 	"\x0eSubscribeReply\x12 \n" +
 	"\vcorrelation\x18\x01 \x01(\x04R\vcorrelation\x122\n" +
 	"\bdelivery\x18\x02 \x01(\v2\x14.tallymq.v1.DeliveryH\x00R\bdelivery\x12.\n" +
@@ -5947,7 +6024,11 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\rbegin_attempt\x18\x04 \x01(\bR\fbeginAttempt\"h\n" +
 	"\x0eReleaseRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12/\n" +
-	"\x06ranges\x18\x02 \x03(\v2\x17.tallymq.v1.LeasedRangeR\x06ranges\"\xbe\x01\n" +
+	"\x06ranges\x18\x02 \x03(\v2\x17.tallymq.v1.LeasedRangeR\x06ranges\"\x84\x01\n" +
+	"\x0fPostponeRequest\x12%\n" +
+	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12/\n" +
+	"\x06ranges\x18\x02 \x03(\v2\x17.tallymq.v1.LeasedRangeR\x06ranges\x12\x19\n" +
+	"\bdelay_ms\x18\x03 \x01(\rR\adelayMs\"\xbe\x01\n" +
 	"\x10JoinGroupRequest\x12%\n" +
 	"\x0econsumer_group\x18\x01 \x01(\tR\rconsumerGroup\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
@@ -6001,7 +6082,7 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\vLeaseResult\x12\x1c\n" +
 	"\x18LEASE_RESULT_UNSPECIFIED\x10\x00\x12\x13\n" +
 	"\x0fLEASE_RESULT_OK\x10\x01\x12\x15\n" +
-	"\x11LEASE_RESULT_LOST\x10\x022\xaf\n" +
+	"\x11LEASE_RESULT_LOST\x10\x022\xf0\n" +
 	"\n" +
 	"\tMessaging\x12?\n" +
 	"\aPublish\x12\x1a.tallymq.v1.PublishRequest\x1a\x18.tallymq.v1.PublishReply\x12?\n" +
@@ -6019,7 +6100,8 @@ const file_tallymq_proto_messaging_proto_rawDesc = "" +
 	"\vAcknowledge\x12\x1e.tallymq.v1.AcknowledgeRequest\x1a\x16.tallymq.v1.LeaseReply\x12U\n" +
 	"\x13NegativeAcknowledge\x12&.tallymq.v1.NegativeAcknowledgeRequest\x1a\x16.tallymq.v1.LeaseReply\x12;\n" +
 	"\x06Extend\x12\x19.tallymq.v1.ExtendRequest\x1a\x16.tallymq.v1.LeaseReply\x12=\n" +
-	"\aRelease\x12\x1a.tallymq.v1.ReleaseRequest\x1a\x16.tallymq.v1.LeaseReply\x12E\n" +
+	"\aRelease\x12\x1a.tallymq.v1.ReleaseRequest\x1a\x16.tallymq.v1.LeaseReply\x12?\n" +
+	"\bPostpone\x12\x1b.tallymq.v1.PostponeRequest\x1a\x16.tallymq.v1.LeaseReply\x12E\n" +
 	"\tJoinGroup\x12\x1c.tallymq.v1.JoinGroupRequest\x1a\x1a.tallymq.v1.JoinGroupReply\x129\n" +
 	"\x05Route\x12\x18.tallymq.v1.RouteRequest\x1a\x16.tallymq.v1.RouteReply\x12G\n" +
 	"\vWatchRoutes\x12\x1e.tallymq.v1.WatchRoutesRequest\x1a\x16.tallymq.v1.RouteReply0\x01BN\n" +
@@ -6040,7 +6122,7 @@ func file_tallymq_proto_messaging_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_messaging_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 66)
+var file_tallymq_proto_messaging_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
 var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(Compression)(0),                   // 0: tallymq.v1.Compression
 	(StartAt)(0),                       // 1: tallymq.v1.StartAt
@@ -6102,15 +6184,16 @@ var file_tallymq_proto_messaging_proto_goTypes = []any{
 	(*NegativeAcknowledgeRequest)(nil), // 57: tallymq.v1.NegativeAcknowledgeRequest
 	(*ExtendRequest)(nil),              // 58: tallymq.v1.ExtendRequest
 	(*ReleaseRequest)(nil),             // 59: tallymq.v1.ReleaseRequest
-	(*JoinGroupRequest)(nil),           // 60: tallymq.v1.JoinGroupRequest
-	(*JoinGroupReply)(nil),             // 61: tallymq.v1.JoinGroupReply
-	(*LeaseReply)(nil),                 // 62: tallymq.v1.LeaseReply
-	(*RouteRequest)(nil),               // 63: tallymq.v1.RouteRequest
-	(*WatchRoutesRequest)(nil),         // 64: tallymq.v1.WatchRoutesRequest
-	(*RouteReply)(nil),                 // 65: tallymq.v1.RouteReply
-	(*RouteNode)(nil),                  // 66: tallymq.v1.RouteNode
-	(*RouteShard)(nil),                 // 67: tallymq.v1.RouteShard
-	(*RouteTopic)(nil),                 // 68: tallymq.v1.RouteTopic
+	(*PostponeRequest)(nil),            // 60: tallymq.v1.PostponeRequest
+	(*JoinGroupRequest)(nil),           // 61: tallymq.v1.JoinGroupRequest
+	(*JoinGroupReply)(nil),             // 62: tallymq.v1.JoinGroupReply
+	(*LeaseReply)(nil),                 // 63: tallymq.v1.LeaseReply
+	(*RouteRequest)(nil),               // 64: tallymq.v1.RouteRequest
+	(*WatchRoutesRequest)(nil),         // 65: tallymq.v1.WatchRoutesRequest
+	(*RouteReply)(nil),                 // 66: tallymq.v1.RouteReply
+	(*RouteNode)(nil),                  // 67: tallymq.v1.RouteNode
+	(*RouteShard)(nil),                 // 68: tallymq.v1.RouteShard
+	(*RouteTopic)(nil),                 // 69: tallymq.v1.RouteTopic
 }
 var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	4,  // 0: tallymq.v1.Record.headers:type_name -> tallymq.v1.Header
@@ -6163,7 +6246,7 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	44, // 47: tallymq.v1.SubscribeStart.handler:type_name -> tallymq.v1.Handler
 	44, // 48: tallymq.v1.HandlerConflict.handlers:type_name -> tallymq.v1.Handler
 	48, // 49: tallymq.v1.SubscribeReply.delivery:type_name -> tallymq.v1.Delivery
-	62, // 50: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
+	63, // 50: tallymq.v1.SubscribeReply.lease:type_name -> tallymq.v1.LeaseReply
 	35, // 51: tallymq.v1.SubscribeReply.refusal:type_name -> tallymq.v1.Refusal
 	48, // 52: tallymq.v1.SubscribeReply.more_deliveries:type_name -> tallymq.v1.Delivery
 	55, // 53: tallymq.v1.SubscribeReply.open_leases:type_name -> tallymq.v1.LeasedRange
@@ -6176,54 +6259,57 @@ var file_tallymq_proto_messaging_proto_depIdxs = []int32{
 	55, // 60: tallymq.v1.NegativeAcknowledgeRequest.ranges:type_name -> tallymq.v1.LeasedRange
 	55, // 61: tallymq.v1.ExtendRequest.ranges:type_name -> tallymq.v1.LeasedRange
 	55, // 62: tallymq.v1.ReleaseRequest.ranges:type_name -> tallymq.v1.LeasedRange
-	1,  // 63: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
-	2,  // 64: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
-	66, // 65: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
-	67, // 66: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
-	68, // 67: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
-	9,  // 68: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
-	18, // 69: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
-	29, // 70: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
-	31, // 71: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
-	33, // 72: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
-	11, // 73: tallymq.v1.Messaging.EnableShipments:input_type -> tallymq.v1.EnableShipmentsRequest
-	13, // 74: tallymq.v1.Messaging.FenceSource:input_type -> tallymq.v1.FenceSourceRequest
-	36, // 75: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
-	42, // 76: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
-	49, // 77: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
-	51, // 78: tallymq.v1.Messaging.ClaimFilter:input_type -> tallymq.v1.ClaimFilterRequest
-	53, // 79: tallymq.v1.Messaging.Read:input_type -> tallymq.v1.ReadRequest
-	56, // 80: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
-	57, // 81: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
-	58, // 82: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
-	59, // 83: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
-	60, // 84: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
-	63, // 85: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
-	64, // 86: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
-	16, // 87: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
-	22, // 88: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
-	30, // 89: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
-	32, // 90: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
-	34, // 91: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
-	12, // 92: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
-	14, // 93: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
-	39, // 94: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
-	47, // 95: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
-	50, // 96: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
-	52, // 97: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
-	54, // 98: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
-	62, // 99: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
-	62, // 100: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
-	62, // 101: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
-	62, // 102: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
-	61, // 103: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
-	65, // 104: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
-	65, // 105: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
-	87, // [87:106] is the sub-list for method output_type
-	68, // [68:87] is the sub-list for method input_type
-	68, // [68:68] is the sub-list for extension type_name
-	68, // [68:68] is the sub-list for extension extendee
-	0,  // [0:68] is the sub-list for field type_name
+	55, // 63: tallymq.v1.PostponeRequest.ranges:type_name -> tallymq.v1.LeasedRange
+	1,  // 64: tallymq.v1.JoinGroupRequest.start_at:type_name -> tallymq.v1.StartAt
+	2,  // 65: tallymq.v1.LeaseReply.results:type_name -> tallymq.v1.LeaseResult
+	67, // 66: tallymq.v1.RouteReply.nodes:type_name -> tallymq.v1.RouteNode
+	68, // 67: tallymq.v1.RouteReply.shards:type_name -> tallymq.v1.RouteShard
+	69, // 68: tallymq.v1.RouteReply.topics:type_name -> tallymq.v1.RouteTopic
+	9,  // 69: tallymq.v1.Messaging.Publish:input_type -> tallymq.v1.PublishRequest
+	18, // 70: tallymq.v1.Messaging.Prepare:input_type -> tallymq.v1.PrepareRequest
+	29, // 71: tallymq.v1.Messaging.Commit:input_type -> tallymq.v1.CommitRequest
+	31, // 72: tallymq.v1.Messaging.RollBack:input_type -> tallymq.v1.RollBackRequest
+	33, // 73: tallymq.v1.Messaging.Produce:input_type -> tallymq.v1.ProduceRequest
+	11, // 74: tallymq.v1.Messaging.EnableShipments:input_type -> tallymq.v1.EnableShipmentsRequest
+	13, // 75: tallymq.v1.Messaging.FenceSource:input_type -> tallymq.v1.FenceSourceRequest
+	36, // 76: tallymq.v1.Messaging.Session:input_type -> tallymq.v1.SessionRequest
+	42, // 77: tallymq.v1.Messaging.Subscribe:input_type -> tallymq.v1.SubscribeRequest
+	49, // 78: tallymq.v1.Messaging.Fetch:input_type -> tallymq.v1.FetchRequest
+	51, // 79: tallymq.v1.Messaging.ClaimFilter:input_type -> tallymq.v1.ClaimFilterRequest
+	53, // 80: tallymq.v1.Messaging.Read:input_type -> tallymq.v1.ReadRequest
+	56, // 81: tallymq.v1.Messaging.Acknowledge:input_type -> tallymq.v1.AcknowledgeRequest
+	57, // 82: tallymq.v1.Messaging.NegativeAcknowledge:input_type -> tallymq.v1.NegativeAcknowledgeRequest
+	58, // 83: tallymq.v1.Messaging.Extend:input_type -> tallymq.v1.ExtendRequest
+	59, // 84: tallymq.v1.Messaging.Release:input_type -> tallymq.v1.ReleaseRequest
+	60, // 85: tallymq.v1.Messaging.Postpone:input_type -> tallymq.v1.PostponeRequest
+	61, // 86: tallymq.v1.Messaging.JoinGroup:input_type -> tallymq.v1.JoinGroupRequest
+	64, // 87: tallymq.v1.Messaging.Route:input_type -> tallymq.v1.RouteRequest
+	65, // 88: tallymq.v1.Messaging.WatchRoutes:input_type -> tallymq.v1.WatchRoutesRequest
+	16, // 89: tallymq.v1.Messaging.Publish:output_type -> tallymq.v1.PublishReply
+	22, // 90: tallymq.v1.Messaging.Prepare:output_type -> tallymq.v1.PrepareReply
+	30, // 91: tallymq.v1.Messaging.Commit:output_type -> tallymq.v1.CommitReply
+	32, // 92: tallymq.v1.Messaging.RollBack:output_type -> tallymq.v1.RollBackReply
+	34, // 93: tallymq.v1.Messaging.Produce:output_type -> tallymq.v1.ProduceReply
+	12, // 94: tallymq.v1.Messaging.EnableShipments:output_type -> tallymq.v1.EnableShipmentsReply
+	14, // 95: tallymq.v1.Messaging.FenceSource:output_type -> tallymq.v1.FenceSourceReply
+	39, // 96: tallymq.v1.Messaging.Session:output_type -> tallymq.v1.SessionReply
+	47, // 97: tallymq.v1.Messaging.Subscribe:output_type -> tallymq.v1.SubscribeReply
+	50, // 98: tallymq.v1.Messaging.Fetch:output_type -> tallymq.v1.FetchReply
+	52, // 99: tallymq.v1.Messaging.ClaimFilter:output_type -> tallymq.v1.ClaimFilterReply
+	54, // 100: tallymq.v1.Messaging.Read:output_type -> tallymq.v1.ReadReply
+	63, // 101: tallymq.v1.Messaging.Acknowledge:output_type -> tallymq.v1.LeaseReply
+	63, // 102: tallymq.v1.Messaging.NegativeAcknowledge:output_type -> tallymq.v1.LeaseReply
+	63, // 103: tallymq.v1.Messaging.Extend:output_type -> tallymq.v1.LeaseReply
+	63, // 104: tallymq.v1.Messaging.Release:output_type -> tallymq.v1.LeaseReply
+	63, // 105: tallymq.v1.Messaging.Postpone:output_type -> tallymq.v1.LeaseReply
+	62, // 106: tallymq.v1.Messaging.JoinGroup:output_type -> tallymq.v1.JoinGroupReply
+	66, // 107: tallymq.v1.Messaging.Route:output_type -> tallymq.v1.RouteReply
+	66, // 108: tallymq.v1.Messaging.WatchRoutes:output_type -> tallymq.v1.RouteReply
+	89, // [89:109] is the sub-list for method output_type
+	69, // [69:89] is the sub-list for method input_type
+	69, // [69:69] is the sub-list for extension type_name
+	69, // [69:69] is the sub-list for extension extendee
+	0,  // [0:69] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_messaging_proto_init() }
@@ -6273,7 +6359,7 @@ func file_tallymq_proto_messaging_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_messaging_proto_rawDesc), len(file_tallymq_proto_messaging_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   66,
+			NumMessages:   67,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -60,6 +60,7 @@ const (
 	Messaging_NegativeAcknowledge_FullMethodName = "/tallymq.v1.Messaging/NegativeAcknowledge"
 	Messaging_Extend_FullMethodName              = "/tallymq.v1.Messaging/Extend"
 	Messaging_Release_FullMethodName             = "/tallymq.v1.Messaging/Release"
+	Messaging_Postpone_FullMethodName            = "/tallymq.v1.Messaging/Postpone"
 	Messaging_JoinGroup_FullMethodName           = "/tallymq.v1.Messaging/JoinGroup"
 	Messaging_Route_FullMethodName               = "/tallymq.v1.Messaging/Route"
 	Messaging_WatchRoutes_FullMethodName         = "/tallymq.v1.Messaging/WatchRoutes"
@@ -103,6 +104,8 @@ type MessagingClient interface {
 	Extend(ctx context.Context, in *ExtendRequest, opts ...grpc.CallOption) (*LeaseReply, error)
 	// Returns unhandled messages without using an attempt.
 	Release(ctx context.Context, in *ReleaseRequest, opts ...grpc.CallOption) (*LeaseReply, error)
+	// Returns messages for a later delivery, without using an attempt.
+	Postpone(ctx context.Context, in *PostponeRequest, opts ...grpc.CallOption) (*LeaseReply, error)
 	// Fixes a group's starting position before it consumes.
 	JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (*JoinGroupReply, error)
 	// Returns the locations of topics, shards and nodes.
@@ -289,6 +292,16 @@ func (c *messagingClient) Release(ctx context.Context, in *ReleaseRequest, opts 
 	return out, nil
 }
 
+func (c *messagingClient) Postpone(ctx context.Context, in *PostponeRequest, opts ...grpc.CallOption) (*LeaseReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeaseReply)
+	err := c.cc.Invoke(ctx, Messaging_Postpone_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *messagingClient) JoinGroup(ctx context.Context, in *JoinGroupRequest, opts ...grpc.CallOption) (*JoinGroupReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(JoinGroupReply)
@@ -366,6 +379,8 @@ type MessagingServer interface {
 	Extend(context.Context, *ExtendRequest) (*LeaseReply, error)
 	// Returns unhandled messages without using an attempt.
 	Release(context.Context, *ReleaseRequest) (*LeaseReply, error)
+	// Returns messages for a later delivery, without using an attempt.
+	Postpone(context.Context, *PostponeRequest) (*LeaseReply, error)
 	// Fixes a group's starting position before it consumes.
 	JoinGroup(context.Context, *JoinGroupRequest) (*JoinGroupReply, error)
 	// Returns the locations of topics, shards and nodes.
@@ -430,6 +445,9 @@ func (UnimplementedMessagingServer) Extend(context.Context, *ExtendRequest) (*Le
 }
 func (UnimplementedMessagingServer) Release(context.Context, *ReleaseRequest) (*LeaseReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Release not implemented")
+}
+func (UnimplementedMessagingServer) Postpone(context.Context, *PostponeRequest) (*LeaseReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method Postpone not implemented")
 }
 func (UnimplementedMessagingServer) JoinGroup(context.Context, *JoinGroupRequest) (*JoinGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method JoinGroup not implemented")
@@ -716,6 +734,24 @@ func _Messaging_Release_Handler(srv interface{}, ctx context.Context, dec func(i
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Messaging_Postpone_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PostponeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MessagingServer).Postpone(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Messaging_Postpone_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MessagingServer).Postpone(ctx, req.(*PostponeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Messaging_JoinGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(JoinGroupRequest)
 	if err := dec(in); err != nil {
@@ -821,6 +857,10 @@ var Messaging_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Release",
 			Handler:    _Messaging_Release_Handler,
+		},
+		{
+			MethodName: "Postpone",
+			Handler:    _Messaging_Postpone_Handler,
 		},
 		{
 			MethodName: "JoinGroup",
