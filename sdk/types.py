@@ -292,7 +292,7 @@ class Decline(Reject):
 class RetryLater(Exception):
     """Raised by a handler to have the message delivered again after a delay.
 
-    It uses an attempt, so after the last one the message becomes a dead letter.
+    It uses an attempt, so after the last one the message becomes a dead letter. `Postpone` uses none.
 
     Args:
         delay_s: The delay, in seconds or as a timedelta. The attribute `delay_s` is always in seconds.
@@ -314,15 +314,45 @@ class RetryLater(Exception):
         delay: timedelta | None = None,
     ) -> None:
         given = [each for each in (delay_s, delay) if each is not None]
-        seconds = [each.total_seconds() if isinstance(each, timedelta) else each for each in given]
-        if len(seconds) != 1 or not hasattr(seconds[0], "__float__") or not math.isfinite(seconds[0]):
+        if len(given) != 1 or (seconds := _seconds(given[0])) is None:
             raise TypeError(f"RetryLater takes one delay, as a timedelta or a finite number of seconds, not {given}.")
-        self.delay_s = seconds[0]
+        self.delay_s = seconds
         super().__init__(reason)
 
     def __reduce__(self) -> tuple[object, ...]:
         # The default would pass the reason as the delay when the exception is copied or sent between processes.
         return type(self).__new__, (type(self), *self.args), self.__dict__
+
+
+class Postpone(Exception):
+    """Raised by a handler to have the message delivered again after a delay, without using an attempt.
+
+    The handler's changes are rolled back. Nothing limits how often a message is postponed, so the handler must set its
+    own deadline. While a node or gateway is older than 0.7.0, the client logs an error, and an attempt is used.
+
+    Args:
+        delay: In seconds or as a timedelta. It is clamped to between 1 ms and 24 hours. The attribute `delay_s` has it
+            in seconds.
+
+    Raises:
+        TypeError: The delay is neither a finite number nor a timedelta.
+
+    Example:
+        raise Postpone(30)
+    """
+
+    def __init__(self, delay: float | timedelta) -> None:
+        if (seconds := _seconds(delay)) is None:
+            raise TypeError(f"Postpone takes a timedelta or a finite number of seconds, not {delay!r}.")
+        self.delay_s = seconds
+        super().__init__(delay)
+
+
+def _seconds(delay: float | timedelta) -> float | None:
+    """Return a delay in seconds, or None if it is no delay."""
+    if isinstance(delay, timedelta):
+        return delay.total_seconds()
+    return delay if hasattr(delay, "__float__") and math.isfinite(delay) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -451,7 +481,10 @@ class Message(_Readable):
         queue: The queue within the topic.
         offset: The position in the queue.
         attempt: The number of this delivery to the group, from 1.
-        born_time: When it was published, by the producer's clock.
+        last_attempt: Whether a failure of this delivery makes the message a dead letter. A broker before 0.6.0 never
+            sets it.
+        born_time: When it was published, by the producer's clock. For a row that `tallymq relay` has read, it is the
+            relay's time. None if the producer gave none, as over HTTP.
         visible_time: When it became visible to consumers.
         attempt_token: On a key-ordered topic, a fencing token that grows with every delivery of any message of the key
             to the group; otherwise 0. To be safe from a paused consumer, store the highest token per key and ignore
@@ -480,6 +513,7 @@ class Message(_Readable):
     origin: str = ""
     is_derived: bool = False
     repeat: Repeat = NO_REPEAT
+    last_attempt: bool = field(default=False, kw_only=True)
 
     @property
     def inbox_id(self) -> str:

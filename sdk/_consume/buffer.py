@@ -112,7 +112,6 @@ class Buffer:
             leased = Leased(delivery.queue, delivery.lease, message.offset)
             work = Work(message, leased, shard, credit_bytes(record), credit, now)
             work.refundable, work.suspect = delivery.refundable, delivery.suspect
-            work.is_last_attempt = delivery.last_attempt
             if record.compression:
                 work.compressed = record
             credit.received(work.size)
@@ -159,7 +158,7 @@ class Buffer:
             return
         self._batchers[work.shard].nack(work.leased, failure)
         has_lease = not (self.is_lost(work) or isinstance(error, StaleAttempt))
-        if has_lease and (failure.dead_letter or work.is_last_attempt):
+        if has_lease and (failure.dead_letter or work.message.last_attempt):
             cause = failure.reason if error is None else error
             self._dead_letters.note(work.message, cause, self._cluster.loop.time())
         if work.message.attempt_token and not failure.dead_letter:

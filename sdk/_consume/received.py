@@ -32,6 +32,7 @@ def message_of(delivery: messaging_pb2.Delivery, number: int, record: messaging_
         topic=delivery.topic,
         queue=delivery.queue,
         attempt=delivery.attempt,
+        last_attempt=delivery.last_attempt,
         offset=delivery.first_offset + number,
         visible_time=utc_time(delivery.visible_time_ms) if delivery.visible_time_ms else datetime.now(UTC),
         attempt_token=delivery.lease if delivery.ordered_by_key else 0,
@@ -76,7 +77,6 @@ class Work:
     refundable: bool = False
     """Whether releasing the message refunds its attempt. False while the cluster has a node of the first release."""
     suspect: bool = False
-    is_last_attempt: bool = False
     running: bool = False
     lost: bool = False
     """Whether the message's lease has ended, so that it must be neither handled nor reported."""

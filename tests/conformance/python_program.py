@@ -17,7 +17,8 @@ import aiomysql
 from opentelemetry import context, propagate, trace
 from psycopg_pool import AsyncConnectionPool
 
-from tallymq import AsyncTally, Health, Message, Reject, Retry, TallyError, Tls
+from tallymq import AsyncTally, Decline, Health, Message, Postpone, Reject, Retry, TallyError, Tls
+from tallymq.sagas import command_of
 
 Command = dict[str, Any]
 Publish = Callable[[str, str, dict[str, str]], Awaitable[None]]
@@ -105,8 +106,8 @@ async def next_command(queue: asyncio.Queue[Command], ignores_cancel: bool) -> C
     return await queue.get()
 
 
-async def obey(first_event: Command, pool: Any, db: Any, publish: Publish, ignores_cancel: bool = False) -> None:
-    """Run a transaction's commands, until one of them ends it."""
+async def obey(first_event: Command, pool: Any, db: Any, publish: Publish, ignores_cancel: bool = False) -> object:
+    """Run a transaction's commands, until one of them ends it. Return the result of a saga's action."""
     queue = queues[first_event["id"]] = asyncio.Queue()
     emit(**first_event)
     last_error: Exception = RuntimeError("the application failed")
@@ -118,8 +119,15 @@ async def obey(first_event: Command, pool: Any, db: Any, publish: Publish, ignor
             emit("ready", id=command["id"], error=repr(error))
         else:
             emit("ready", id=command["id"])
-    if command["command"] != "return":
-        raise {"throw": last_error, "fatal": Fatal(), "reject": Reject("rejected")}[command["command"]]
+    match command["command"]:
+        case "return":
+            return command.get("result")
+        case "postpone":
+            raise Postpone(command["delay_ms"] / 1000)
+        case "decline":
+            raise Decline(command["reason"])
+        case failure:
+            raise {"throw": last_error, "fatal": Fatal(), "reject": Reject("rejected")}[failure]
 
 
 async def run_step(command: Command, pool: Any, db: Any, publish: Publish) -> None:
@@ -150,7 +158,9 @@ def client_options(settings: Command) -> dict[str, Any]:
 
 
 def consumer_options(settings: Command) -> dict[str, Any]:
-    options = {"ordered": "key", "concurrency": settings["workers"], "lease_s": settings["lease_ms"] / 1000}
+    options = {"concurrency": settings["workers"], "lease_s": settings["lease_ms"] / 1000}
+    if settings.get("key_runs") or settings["database"]:
+        options["ordered"] = "key"
     if settings.get("max_attempts"):
         options["retry"] = Retry(settings["max_attempts"], "100ms..100ms")
     if settings.get("handler_timeout_ms"):
@@ -179,6 +189,17 @@ def read_payload(message: Message, kind: str | None) -> Command:
     return message.json()
 
 
+def describe_delivery(message: Message) -> Command:
+    fields: Command = {
+        "attempt": message.attempt,
+        "last_attempt": message.last_attempt,
+        "fencing_token": str(message.attempt_token),
+    }
+    if command := command_of(message):
+        fields["saga"] = {"id": command.id, "phase": command.phase, "results": command.results}
+    return fields
+
+
 def report_health(health: Health) -> None:
     oldest = health.oldest_handler
     handler = oldest and {"topic": oldest.topic, "running_ms": round(oldest.running_s * 1000)}
@@ -197,18 +218,21 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
 
             await obey({"event": "ready", "id": command["id"]}, pool, db, publish)
 
-    async def handle(message: Message, db: Any) -> None:
-        event = {"event": "handling", "id": next(handler_ids), "attempt": message.attempt, "trace_id": trace_id()}
+    async def handle(message: Message, db: Any) -> object:
+        event = {"event": "handling", "id": next(handler_ids), "trace_id": trace_id()}
+        event |= describe_delivery(message)
         event |= read_payload(message, settings.get("payload"))
         hangs = bool(settings.get("handler_timeout_ms"))
-        await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
+        return await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
 
     async def handle_without_database(message: Message) -> None:
         await handle(message, None)
 
     for topic in settings.get("topics") or ():
         tally.declare_topic(topic, order="key", queues=2)
-    for topic in filter(None, (settings["topic"], settings.get("other_topic"))):
+    # In Python, every handler with a database is a participant.
+    saga_topics = settings.get("saga_topics") or ()
+    for topic in filter(None, (settings["topic"], settings.get("other_topic"), *saga_topics)):
         tally.consumer(topic, **consumer_options(settings))(handle_without_database if pool is None else handle)
     async with tally:
         await tally.start()
