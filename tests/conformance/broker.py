@@ -2,13 +2,13 @@
 
 import json
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from tallymq import Retry, Tally
-from tallymq.admin import Transaction
+from tallymq.admin import GroupQueue, Transaction
 from tallymq.proto import broker_pb2, broker_pb2_grpc
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
@@ -72,6 +72,13 @@ class Broker:
         for label in labels:
             self.tally.publish(topic or self.incoming, {"label": label}, key=key or label)
 
+    def send_together(self, labels: Sequence[str], key: str) -> None:
+        """Send messages of one key that become visible at the same instant."""
+        request = broker_pb2.SendRequest()
+        for label in labels:
+            request.messages.add(topic=self.incoming, key=key, body=json.dumps({"label": label}).encode())
+        self.stub.Send(request, timeout=DEADLINE_S)
+
     def stored(self, topic: str) -> list[broker_pb2.ReceivedMessage]:
         """Return the visible messages of a topic."""
         request = broker_pb2.BroadcastRequest(topic=topic, start_at_earliest=True, max_messages=1_000, decompress=True)
@@ -89,11 +96,21 @@ class Broker:
 
     def is_drained(self, topic: str) -> bool:
         """Return whether each message of the topic is acknowledged or a dead letter."""
-        queues = [queue for queue in self.admin.describe_group(self.group).queues if queue.topic == topic]
+        queues = self._queues(topic)
         return len(queues) == QUEUES and all(queue.ack_offset == queue.end_offset for queue in queues)
 
     def leased(self, topic: str) -> int:
-        return sum(queue.leased for queue in self.admin.describe_group(self.group).queues if queue.topic == topic)
+        return sum(queue.leased for queue in self._queues(topic))
+
+    def lag(self) -> int:
+        return sum(queue.lag for queue in self._queues(self.incoming))
+
+    def undelivered(self) -> int:
+        """Return how many unfinished messages no consumer holds."""
+        return sum(queue.lag - queue.leased for queue in self._queues(self.incoming))
+
+    def _queues(self, topic: str) -> list[GroupQueue]:
+        return [queue for queue in self.admin.describe_group(self.group).queues if queue.topic == topic]
 
     def dead_letters(self) -> dict[str, str]:
         """Return the reason of each dead letter, by label."""

@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -58,6 +58,16 @@ class Program:
             for reader in self._readers:
                 reader.join()
         self._process = None
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        os.killpg(self._process.pid, signal.SIGSTOP)
+        self._note("!", "SIGSTOP")
+        try:
+            yield
+        finally:
+            os.killpg(self._process.pid, signal.SIGCONT)
+            self._note("!", "SIGCONT")
 
     def send(self, command: str, **fields: object) -> None:
         line = json.dumps({"command": command, **fields})

@@ -1,0 +1,100 @@
+"""The scenarios for a saga's participants."""
+
+from tallymq import SagaResult, Step
+from tests.conformance.production.starter import Starter, create_step, starter_of, topics_of
+from tests.conformance.program import Transaction
+from tests.conformance.rig import Rig, expect, scenario
+
+
+def next_command(rig: Rig, phase: str, effect: str) -> Transaction:
+    """Wait for the participant's next call, and let it write and publish `effect`."""
+    handler = rig.program.handler()
+    expect("the phase", handler.event["saga"]["phase"], phase)
+    expect("the saga's id", handler.event["saga"]["id"], handler.label)
+    handler.label = effect
+    expect("the error of an INSERT", handler.write(), None)
+    expect("the error of a publish", handler.publish(rig.broker.outgoing), None)
+    return handler
+
+
+def end_of(rig: Rig, starter: Starter, label: str) -> SagaResult:
+    return rig.program.wait_for(f"the end of the saga {label}", lambda: starter.ended.get(label))
+
+
+def refuse_call(handler: Transaction) -> None:
+    raise AssertionError(f"the barrier has let a command pass: {handler.event}")
+
+
+@scenario("saga-participants")
+def a_participant_acts_confirms_declines_and_compensates(rig: Rig) -> None:
+    stock = create_step(rig.broker, "stock")
+    payment = Step(rig.broker.incoming, group=rig.broker.group)
+    rig.start(topic="", saga_topics=topics_of(stock, payment), workers=1)
+    with starter_of(rig.broker_link.proxy.address, stock, payment) as starter:
+        starter.start("paid")
+        next_command(rig, "action", "reserved").send("return", result={"shelf": "李雷"})
+        paying = next_command(rig, "action", "charged")
+        expect("the earlier results", paying.event["saga"]["results"], [{"shelf": "李雷"}])
+        paying.send("return")
+        next_command(rig, "confirmation", "confirmed").send("return")
+        expect("the results", end_of(rig, starter, "paid").results, [{"shelf": "李雷"}, None])
+
+        starter.start("unpaid")
+        next_command(rig, "action", "reserved again").send("return")
+        next_command(rig, "action", "declined").send("decline", reason="account closed")
+        next_command(rig, "compensation", "released").send("return")
+        expect("the reason", end_of(rig, starter, "unpaid").reason, "account closed")
+    rig.drain(refuse_call)
+    rig.expect_handled("reserved", "charged", "confirmed", "reserved again", "released")
+    rig.expect_agreement()
+
+
+@scenario("saga-participants")
+def an_action_that_becomes_a_dead_letter_fails_its_saga_for_good(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(2)
+    rig.start(topic="", saga_topics=[broker.incoming])
+    with starter_of(rig.broker_link.proxy.address, Step(broker.incoming, group=broker.group)) as starter:
+        for label, endings in {"rejected": ["reject"], "failing": ["throw", "postpone", "throw"]}.items():
+            starter.start(label)
+            for ending in endings:
+                next_command(rig, "action", label).send(ending, delay_ms=1)
+            expect("the failed step", end_of(rig, starter, label).failed_step, broker.incoming)
+    rig.drain(refuse_call)
+    rig.expect_handled(dead=("rejected", "failing"))
+    broker.admin.redrive_dead_letters(broker.group, broker.incoming)
+    rig.drain(refuse_call)
+    rig.expect_handled()
+    rig.expect_agreement()
+
+
+@scenario("saga-participants")
+def neither_runs_if_a_compensation_overtakes_its_action(rig: Rig) -> None:
+    step = create_step(rig.broker, "stock", timeout="1s")
+    rig.start(topic="", saga_topics=[step.compensate])
+    with starter_of(rig.broker_link.proxy.address, step) as starter:
+        starter.start("late")
+        rig.handle_until("the end of the saga", lambda: starter.ended, refuse_call)
+        expect("the reason", starter.ended["late"].reason, "timed out")
+    rig.stop()
+    rig.start(topic="", saga_topics=[step.topic])
+    rig.drain(refuse_call, topic=step.topic)
+    expect("the dead letters", list(rig.broker.admin.list_dead_letters(rig.broker.group, step.topic)), [])
+
+
+@scenario("saga-participants")
+def an_ordinary_handler_answers_a_command_or_warns_once(rig: Rig) -> None:
+    """In Python every handler with an inbox is a participant."""
+    labels = ("first", "second")
+    rig.start()
+    with starter_of(rig.broker_link.proxy.address, Step(rig.broker.incoming, group=rig.broker.group)) as starter:
+        for label in labels:
+            starter.start(label)
+            rig.program.handler(label=label).apply()
+        rig.drain()
+        rig.expect_handled(*labels)
+        warnings = [line for line in rig.program.peek_all(event="log", level="warning") if "saga" in line["text"]]
+        if warnings:
+            expect("the number of warnings", len(warnings), 1)
+        else:
+            rig.wait_for("the answers, since there was no warning", lambda: len(starter.ended) == len(labels))
