@@ -47,7 +47,7 @@ def starter_of(address: str, *steps: Step) -> Iterator[Starter]:
     with (
         tempfile.TemporaryDirectory(prefix="tallymq-starter-") as folder,
         closing(sqlite3.connect(f"{folder}/shop.db", timeout=30)) as connection,
-        Tally(f"tallymq://{address}", service=service, database=f"sqlite:///{folder}/shop.db") as tally,
+        Tally(f"tally://{address}", service=service, database=f"sqlite:///{folder}/shop.db") as tally,
     ):
         tally.migrate()
         starter = Starter(tally, connection, steps)
