@@ -5,15 +5,15 @@ import re
 import pytest
 
 from tests.conformance.libraries import command_of
+from tests.conformance.production.secure import secured
+from tests.conformance.production.steps import expect_committed
+from tests.conformance.rig import scenario
 from tests.conformance.runner import PRODUCTION_RULES, PRODUCTION_SCENARIOS, assert_conforms, report, run
 from tests.support.paths import ROOT
 
-LIBRARIES = [
-    "Python",
-    pytest.param("Go", marks=pytest.mark.needs_go),
-    pytest.param("Java", marks=pytest.mark.needs_java),
-    pytest.param("Node.js", marks=pytest.mark.needs_npm),
-]
+JAVA = pytest.param("Java", marks=pytest.mark.needs_java)
+NODE = pytest.param("Node.js", marks=pytest.mark.needs_npm)
+LIBRARIES = ["Python", pytest.param("Go", marks=pytest.mark.needs_go), JAVA, NODE]
 DATABASES = [
     pytest.param("postgresql", marks=pytest.mark.needs_postgres),
     pytest.param("mariadb", marks=[pytest.mark.needs_mariadb, pytest.mark.soak]),
@@ -63,3 +63,24 @@ def test_a_handler_may_switch_its_database_on_mariadb(library, tmp_path):
     """Only on MySQL does a library read its tables after the handler."""
     scenarios = [each for each in PRODUCTION_SCENARIOS if each.rule == "other-schemas"]
     assert_conforms(command_of(library, "mariadb"), tmp_path, "mariadb", scenarios)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_postgres
+@pytest.mark.parametrize("library", [JAVA, NODE])
+def test_a_renewal_replaces_a_connected_channel(library, tmp_path):
+    """gRPC reconnects by itself with a channel's first certificate, so these libraries cannot wait for a new one."""
+
+    @scenario("certificates")
+    def renew_while_connected(rig):
+        with secured(rig) as account:
+            for name in ("client", "renewed"):
+                rig.broker.admin.add_grants(name, account.grants)
+            rig.start(topic="", **account.settings(with_key=False))
+            expect_committed(rig.transfer("before"))
+            rig.broker.admin.remove_grants("client", account.grants)
+            rig.wait_for("a denied publish", lambda: rig.transfer("denied").outcome() == "failed")
+            account.renew_certificate("renewed")
+            rig.wait_for("a publish with the new certificate", lambda: rig.transfer("after").outcome() == "committed")
+
+    assert_conforms(command_of(library), tmp_path, scenarios=[renew_while_connected])

@@ -38,11 +38,14 @@ export class Nodes {
     this.#index = Math.floor(Math.random() * nodes.length);
   }
 
-  /** Returns the node for the next call. A channel's certificates are fixed, so a renewal replaces unconnected ones. */
+  /**
+   * Returns the node for the next call. A channel's certificates are fixed, so a renewal replaces it, and its running
+   * calls finish. Even a connected channel is replaced, since it may have reconnected by itself after the renewal.
+   */
   pick(): Node {
     this.certificates.refresh(isConnected(this.#current) ? REREAD_MS : REREAD_UNCONNECTED_MS);
     for (const node of this.#all) {
-      if (node.credentials !== this.certificates.credentials && !isConnected(node)) this.#replace(node);
+      if (node.credentials !== this.certificates.credentials) this.#replace(node);
     }
     return this.#current;
   }

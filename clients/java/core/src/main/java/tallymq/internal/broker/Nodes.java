@@ -1,12 +1,12 @@
 package tallymq.internal.broker;
 
 import io.grpc.ChannelCredentials;
-import io.grpc.ConnectivityState;
 import io.grpc.Grpc;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.NameResolverRegistry;
 import io.grpc.TlsChannelCredentials;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
 import java.util.concurrent.ThreadLocalRandom;
@@ -31,6 +31,9 @@ final class Nodes implements AutoCloseable {
     static final class Node {
         private final String address;
         private final @Nullable Supplier<Settings.Tls> source;
+        /** Replaced channels whose calls may still be running. */
+        private final List<ManagedChannel> draining = new ArrayList<>();
+
         private Settings.@Nullable Tls tls;
         private ManagedChannel channel;
 
@@ -45,18 +48,26 @@ final class Nodes implements AutoCloseable {
             return address;
         }
 
-        /** A renewed certificate needs a new channel, because the old one could resume the old TLS session. */
+        /**
+         * A renewed certificate needs a new channel, because the old one could resume the old TLS session. Even a
+         * connected channel is replaced, since it may have reconnected by itself after the renewal.
+         */
         synchronized ManagedChannel channel() {
             Settings.Tls latest = source == null ? null : source.get();
-            if (!Objects.equals(latest, tls)
-                    && !channel.isShutdown()
-                    && channel.getState(false) != ConnectivityState.READY) {
+            if (!Objects.equals(latest, tls) && !channel.isShutdown()) {
                 ManagedChannel previous = channel;
                 channel = connect(address, credentials(latest));
                 tls = latest;
-                previous.shutdown();
+                draining.removeIf(ManagedChannel::isTerminated);
+                draining.add(previous.shutdown());
             }
             return channel;
+        }
+
+        private synchronized List<ManagedChannel> channels() {
+            var channels = new ArrayList<>(draining);
+            channels.add(channel);
+            return channels;
         }
     }
 
@@ -92,7 +103,7 @@ final class Nodes implements AutoCloseable {
 
     @Override
     public void close() {
-        all.forEach(node -> node.channel().shutdownNow());
+        all.forEach(node -> node.channels().forEach(ManagedChannel::shutdownNow));
     }
 
     private static ManagedChannel connect(String address, ChannelCredentials credentials) {
