@@ -87,8 +87,8 @@ class Tally(Registry):
             real, so a failure after it can separate a change from its message or its inbox row. See
             docs/guides/transactions.md.
         listener_rule: Whether SQLAlchemy's `before_commit` listeners run again at the end of a block or a handler that
-            has committed all its work by itself: "0.4" skips that run, and "0.5" makes it. By default it is made, but
-            repeats no message, and warns if it writes. See docs/guides/sqlalchemy.md.
+            has committed all its work by itself: "skip_rerun" (or "0.4") skips that run, and "rerun" (or "0.5") makes
+            it. By default it is made, but repeats no message, and warns if it writes. See docs/guides/sqlalchemy.md.
         circuit_breaker: While the broker is known to be down, let only one publish at a time wait for it, and fail the
             others at once. An outage then cannot fill the connection pool with waiting transactions.
         fail_fast: If False, start() returns after 2 s at most although the broker is down, and the client finishes

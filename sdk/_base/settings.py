@@ -20,7 +20,10 @@ Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
 GuardMode = bool | Literal["connection"]
-ListenerRule = Literal["0.4", "0.5"]
+ListenerRule = Literal["skip_rerun", "rerun", "0.4", "0.5"]
+RULE_OF_RELEASE: dict[ListenerRule | None, ListenerRule] = {"0.4": "skip_rerun", "0.5": "rerun"}
+"""`listener_rule` also accepts the number of the release that introduced a rule."""
+RULE_NAMES = 'The rules are also named "skip_rerun" (0.4) and "rerun" (0.5)'
 OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 FALLBACKS = ("", "outbox")
@@ -116,7 +119,7 @@ def _check_guard(guard: object, listener_rule: object) -> None:
     if not isinstance(guard, bool) and guard != "connection":
         raise ConfigurationError(f'guard is True or False, or "connection", not {guard!r}.')
     if listener_rule not in (None, *get_args(ListenerRule)):
-        raise ConfigurationError(f'listener_rule is the string "0.4" or "0.5", not {listener_rule!r}.')
+        raise ConfigurationError(f'listener_rule is the string "0.4" or "0.5", not {listener_rule!r}. {RULE_NAMES}.')
 
 
 def _flag(name: str, value: object) -> bool:

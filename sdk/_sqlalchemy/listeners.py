@@ -13,6 +13,7 @@ from typing import Any
 from sqlalchemy.orm import InstanceState, Session
 
 from tallymq._base.call_sites import CallSite, call_site
+from tallymq._base.settings import RULE_NAMES
 from tallymq._db import patches
 from tallymq._db.guard import Guard
 from tallymq._db.guard.history import History
@@ -31,11 +32,12 @@ _NOT_REPEATED = (
 _REPEATED_WORK = (
     "%s:%d: before_commit listeners have run again after the session's own commit(), at the end of the block or "
     "handler, and have written or published. If that doubles their work, publish before that commit() and give the "
-    'client listener_rule="0.4". If the second run is wanted, give it listener_rule="0.5"'
+    f'client listener_rule="0.4". If the second run is wanted, give it listener_rule="0.5". {RULE_NAMES}'
 )
 _REPEAT_DROPPED = (
     "%s:%d: before_commit listeners have run again after the session's own commit(), and have published the same "
-    'message. It is sent once. Give the client listener_rule="0.4" to skip that run, or "0.5" to send both messages'
+    'message. It is sent once. Give the client listener_rule="0.4" to skip that run, or "0.5" to send both messages. '
+    + RULE_NAMES
 )
 _REPEAT_SENT = (
     "%s:%d: before_commit listeners have published the same message at two commits of one transaction, and both are "
@@ -102,9 +104,9 @@ class CommitListeners:
         self._last_run = self._run_at_checkpoint
 
     def _skips_repeat(self, listeners: list[Any]) -> bool:
-        if self._guard.policy.listener_rule == "0.4":
+        if self._guard.policy.listener_rule == "skip_rerun":
             return self.have_run and not self._guard.history.has_uncommitted_work
-        if self._guard.policy.listener_rule == "0.5" and not self._guard.policy.is_process_wide:
+        if self._guard.policy.listener_rule == "rerun" and not self._guard.policy.is_process_wide:
             # This guard cannot see the events that wait outside the session.
             return False
         if self._inputs is None or self._inputs.growth():
@@ -116,7 +118,7 @@ class CommitListeners:
         """Call the listeners, and warn of work that they may have done twice. Return whether they have published."""
         history = self._guard.history
         previous = self._last_run.get(history)
-        is_unasked = is_repeat and previous is not None and self._guard.policy.listener_rule != "0.5"
+        is_unasked = is_repeat and previous is not None and self._guard.policy.listener_rule != "rerun"
         run = ListenerRun(previous, holds_repeats=is_unasked)
         self._last_run = {history: run}
         messages = history.message_count

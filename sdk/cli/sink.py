@@ -57,8 +57,10 @@ class _FieldUnit(click.Choice):  # type: ignore[type-arg]  # older versions of c
 @click.option("--base64", multiple=True, metavar="FIELD", help="Decode this field from base64; may be repeated.")
 @click.option(
     "--reading",
-    type=click.Choice(["0.3", "0.4"]),
-    help="Read local times, JSON in strings, and flags for text as this release did.  [default: 0.4, and log an error]",
+    type=click.Choice(["portable", "database", "0.3", "0.4"]),
+    metavar="[portable|database]",
+    help="Read local times, JSON in strings, and flags for text alike on every server (portable, or 0.4), or by the "
+    "server's own rules (database, or 0.3).  [default: portable, and log an error where they differ]",
 )
 @click.option("--start-at", default="earliest", show_default=True, help="For a new group: also latest, or a time.")
 @click.option("--tags", metavar="TAGS", help="Only messages with these tags, `a || b`.")
@@ -103,7 +105,7 @@ def sink(
     from tallymq.sink.drivers import driver_of, without_driver
     from tallymq.sink.fields import key_of
     from tallymq.sink.handler import Sink, logged_cause
-    from tallymq.sink.readings import ValueOptions
+    from tallymq.sink.readings import READING_OF_RELEASE, ValueOptions
     from tallymq.sink.running import check, log_risks, run_sink
     from tallymq.sink.targets import Statements, Table
 
@@ -118,6 +120,8 @@ def sink(
     if time_zone is not None and zone is None:
         raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
     units = {key_of(field): unit for field, unit in time_unit}
+    if reading in READING_OF_RELEASE:
+        reading = READING_OF_RELEASE[reading]
     values = ValueOptions(zone, units, frozenset(map(key_of, base64)), reading)
     with usage_errors(), listening(listen_http) as listener:
         url = without_driver(urls[0])

@@ -31,7 +31,7 @@ _PACKET_CHARACTERS_MAX = 256 * 1024
 _MYSQL_CHANGED_VALUE = {1264, 1265, 1292, 1366, 1406}
 """The warnings for a value that was cut, clamped or misread."""
 MYSQL_VALUE_MODES = ("EMPTY_STRING_IS_NULL", "TIME_ROUND_FRACTIONAL", "TIME_TRUNCATE_FRACTIONAL")
-"""The SQL modes that change values. They stay on only with 0.3.0's reading."""
+"""The SQL modes that change values. They stay on only with the database's reading."""
 _MYSQL_BAD_DATA = {1265, 1292, 1364, 1365, 1366, 1367, 1411, 1416, 1644, 1690, 3140, 3141, 3157, 3819, 4025}
 """Wrong or missing values, SIGNAL and CHECK constraints, some of which the drivers raise as OperationalError."""
 _MYSQL_TARGET = re.compile(
@@ -135,7 +135,7 @@ class _MySql:
         # Without strict mode, a value that does not fit is cut.
         modes = "CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'STRICT_ALL_TABLES')"
         # In ORACLE mode, BEGIN does not start a transaction.
-        for mode in ("ORACLE", *(() if reading == "0.3" else MYSQL_VALUE_MODES)):
+        for mode in ("ORACLE", *(() if reading == "database" else MYSQL_VALUE_MODES)):
             # An empty replacement could count as NULL.
             modes = f"REPLACE({modes}, '{mode}', 'STRICT_ALL_TABLES')"
         settings = f"SET sql_mode = {modes}"

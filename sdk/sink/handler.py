@@ -131,7 +131,11 @@ class Sink:
         self._driver.begin(db, self._lock, is_exclusive=time.monotonic() < self._serial_until)
         plan = self._target.plan(db)
         session = Session(self._driver.dialect, db)
-        if self._options.zone and self._options.reading != "0.3" and any(each.selects_zone for each in plan.parameters):
+        if (
+            self._options.zone
+            and self._options.reading != "database"
+            and any(each.selects_zone for each in plan.parameters)
+        ):
             session.set_zone(str(self._options.zone))
         reader = Reader(self._options, session, self._logged)
         try:
@@ -146,7 +150,7 @@ class Sink:
         return counts
 
     def _run_either_reading(self, plan: Plan, messages: list[Message], reader: Reader, db: Any) -> set[int]:
-        """If no reading is chosen and the database refuses 0.4.0's reading of a single message, try 0.3.0's."""
+        """If no reading is chosen and the database refuses the portable reading of a single message, try its own."""
         steps = [step for each in messages for step in _steps(plan, each, reader)]
         if len(messages) > 1 or self._options.reading or not self._logged:
             return self._execute(steps, db)

@@ -13,7 +13,9 @@ from tallymq.sink.session import Session
 
 log = logging.getLogger("tallymq.sink")
 
-CHOOSE = "Pass --reading 0.3 or --reading 0.4 to choose"
+CHOOSE = "Pass --reading 0.3 or --reading 0.4 to choose. They are also named database (0.3) and portable (0.4)"
+READING_OF_RELEASE = {"0.3": "database", "0.4": "portable"}
+"""`--reading` also accepts the number of the release that introduced a reading."""
 
 
 class Ambiguity(NamedTuple):
@@ -52,7 +54,7 @@ class ValueOptions:
     base64: frozenset[str] = frozenset()
     """The keys of the fields that hold base64."""
     reading: str | None = None
-    """The release that decides an Ambiguity: "0.3" or "0.4"."""
+    """What decides an Ambiguity: "database" for the server's rules and settings, "portable" for the sink's own."""
 
 
 @dataclass(slots=True)
@@ -64,7 +66,7 @@ class Reader:
     logged: set[tuple[str, object]] = dataclasses.field(default_factory=set)
     """The subjects and remarks that the sink has logged. The statements and the tables' columns bound its size."""
     is_fallback: bool = False
-    """Whether the database has refused 0.4.0's reading of the message's documents and flags."""
+    """Whether the database has refused the portable reading of the message's documents and flags."""
     key: str = ""
     subject: str = ""
     _unambiguous: Reader | None = dataclasses.field(default=None, init=False)
@@ -78,9 +80,9 @@ class Reader:
         return self._narrowed[key, place]
 
     def unambiguous(self) -> Reader:
-        """Return a reader for a value that has only 0.4.0's reading."""
+        """Return a reader for a value that has only the portable reading."""
         if self._unambiguous is None:
-            self._unambiguous = replace(self, options=replace(self.options, reading="0.4"))
+            self._unambiguous = replace(self, options=replace(self.options, reading="portable"))
         return self._unambiguous
 
     @property
@@ -89,11 +91,11 @@ class Reader:
         return self.options.units.get(self.key) or self.options.units.get("")
 
     def prefers_old(self, ambiguity: Ambiguity) -> bool:
-        """Return whether a value of this kind gets 0.3.0's reading."""
+        """Return whether a value of this kind gets the database's reading."""
         if ambiguity.is_about_zones and self.options.zone:
             return False
         if self.options.reading:
-            return self.options.reading == "0.3"
+            return self.options.reading == "database"
         if self._is_first(ambiguity):
             log.error("%s: %s. %s", self.subject, ambiguity.described(self.session), CHOOSE)
         return self.is_fallback and not ambiguity.is_about_zones

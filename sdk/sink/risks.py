@@ -39,7 +39,7 @@ def risks(parameters: Sequence[Parameter], options: ValueOptions, session: Sessi
 def _session_zone_risks(options: ValueOptions, session: Session) -> Iterator[str]:
     """Yield the risk of statements that 0.4.0 ran in --time-zone or UTC, and 0.3.0 in the server's zone."""
     zone = str(options.zone or "UTC")
-    if options.reading == "0.3" or zone == ("UTC" if session.is_utc else session.zone_name):
+    if options.reading == "database" or zone == ("UTC" if session.is_utc else session.zone_name):
         return
     if not options.zone:
         # In 0.5.0, --reading 0.4 kept the server's zone. Changing that would shift the times that its sinks store.

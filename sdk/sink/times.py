@@ -63,7 +63,7 @@ def time_text(value: object, kind: str, reader: Reader, zone_use: ZoneUse | None
         if not _is_left_to_server(text, kind, reader):
             raise
     reader.warn_once("a date or a time is not in ISO 8601, so the server reads it by its own settings")
-    zone = reader.options.zone or (UTC if reader.options.reading == "0.4" else None)
+    zone = reader.options.zone or (UTC if reader.options.reading == "portable" else None)
     if zone and reader.session.dialect == "postgresql" and kind in ("timestamp", "instant"):
         return _converted(reader.session.parsed(text, str(zone)), kind, reader, zone_use)
     return text
@@ -94,7 +94,7 @@ def _takes_short_year(text: str, kind: str, reader: Reader) -> bool:
 def _is_left_to_server(text: str, kind: str, reader: Reader) -> bool:
     """Return whether the server can be trusted with a form that the sink does not know."""
     session = reader.session
-    is_trusted = reader.options.reading == "0.3"
+    is_trusted = reader.options.reading == "database"
     if session.dialect == "sqlite":
         return False
     if _COUNT.fullmatch(text):
@@ -174,7 +174,7 @@ def _local_text(moment: Timestamp, kind: str, reader: Reader) -> str:
     part = {"date": slice(10), "time": slice(11, None)}.get(kind, slice(None))
     # Without --time-zone, a sender's midnight stays on its day.
     text = moment.text(reader.options.zone or (None if kind == "date" else UTC))[part]
-    if moment.time.tzinfo is None or reader.options.zone or reader.options.reading == "0.4":
+    if moment.time.tzinfo is None or reader.options.zone or reader.options.reading == "portable":
         return text
     if session.dialect == "postgresql":
         old = moment.text()[part]

@@ -78,7 +78,7 @@ class Parameter:
             reason = self.described(str(error))
         if not self.is_conditional or self.is_operand:
             raise Reject(reason)
-        if reader.options.reading == "0.3" and reader.key not in reader.options.base64:
+        if reader.options.reading == "database" and reader.key not in reader.options.base64:
             with contextlib.suppress(Unfit):
                 return self._plain(value)
         return Unusable(reason)

@@ -96,7 +96,7 @@ def test_a_sink_stores_what_the_releases_stored(sink_databases, releases, produc
         return [Outcome(*each) for each in json.loads(run_python(code, PROGRAM, db.url, path, *reading))]
 
     own_names = set(names_of(db.dialect, own_sql))
-    results = zip(names_of(db.dialect, grids), *map(run, releases), run({}), run({}, "0.3"), strict=True)
+    results = zip(names_of(db.dialect, grids), *map(run, releases), run({}), run({}, "database"), strict=True)
     wrong = []
     for name, old, new, default, as_old in results:
         if name in own_names:

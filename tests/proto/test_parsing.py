@@ -35,7 +35,7 @@ def test_a_size_means_the_same_everywhere(text: str, size: int) -> None:
 )
 def test_a_time_means_the_same_everywhere(clock: str) -> None:
     text = f"2027-01-05{clock}"
-    reader = Reader(ValueOptions(reading="0.4"), Session("postgresql", None))
+    reader = Reader(ValueOptions(reading="portable"), Session("postgresql", None))
     assert parsing.moment(text) == TEN_O_CLOCK_MS
     assert str(time_of(text)) == time_text(text, "instant", reader) == "2027-01-05 10:00:00+00:00"
 

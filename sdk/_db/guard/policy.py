@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from tallymq._base.settings import ListenerRule, Settings
+from tallymq._base.settings import RULE_OF_RELEASE, ListenerRule, Settings
 
 
 class Policy(NamedTuple):
@@ -30,7 +30,7 @@ class Policy(NamedTuple):
         return cls(
             intercepts=bool(settings.guard),
             is_process_wide=settings.guard != "connection",
-            listener_rule=settings.listener_rule,
+            listener_rule=RULE_OF_RELEASE.get(settings.listener_rule, settings.listener_rule),
         )
 
     @property

@@ -61,7 +61,10 @@ def drained_events(db):
     return db.info.pop("events", ())
 
 
-@pytest.mark.parametrize(("rule", "fees", "warns"), [(None, 2, True), ("0.4", 1, False), ("0.5", 2, False)])
+@pytest.mark.parametrize(
+    ("rule", "fees", "warns"),
+    [(None, 2, True), ("skip_rerun", 1, False), ("rerun", 2, False), ("0.4", 1, False), ("0.5", 2, False)],
+)
 def test_a_repeated_run_that_writes_warns_until_a_rule_is_chosen(run, sessions, path, caplog, rule, fees, warns):
     event.listen(sessions, "before_commit", lambda db: kept_events(db) and db.execute(FEE))
     run(debit, listener_rule=rule)
@@ -69,7 +72,7 @@ def test_a_repeated_run_that_writes_warns_until_a_rule_is_chosen(run, sessions, 
     assert any("listener_rule" in each and __file__ in each for each in caplog.messages) == warns
 
 
-@pytest.mark.parametrize("options", [{}, {"guard": "connection"}, {"listener_rule": "0.4"}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"guard": "connection"}, {"listener_rule": "skip_rerun"}], ids=str)
 def test_a_repeated_run_sends_no_message_twice(run, sessions, options):
     event.listen(sessions, "after_commit", drained_events)
     assert run(debit, kept_events, **options) == [50, 50]
@@ -101,7 +104,7 @@ def test_a_message_of_a_failed_commit_has_no_repeat(run):
 
 
 def test_the_rule_of_0_5_sends_all_that_the_repeated_run_publishes(run):
-    assert run(debit, kept_events, listener_rule="0.5") == [50] * 4
+    assert run(debit, kept_events, listener_rule="rerun") == [50] * 4
 
 
 @pytest.mark.parametrize("guard", [True, "connection"])
@@ -112,7 +115,7 @@ def test_the_rule_of_0_5_finds_an_event_outside_the_session(run, guard):
                 yield self.pop()
 
     events = Events([1])
-    assert run(lambda db: (db.commit(), events.append(2)), events, guard=guard, listener_rule="0.5") == [1, 2]
+    assert run(lambda db: (db.commit(), events.append(2)), events, guard=guard, listener_rule="rerun") == [1, 2]
 
 
 def test_equal_messages_of_two_commits_are_all_sent(run, caplog):

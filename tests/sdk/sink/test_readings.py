@@ -19,7 +19,7 @@ def db(sink_databases, product):
 
 
 @on("postgresql")
-@pytest.mark.parametrize(("options", "day"), [({}, 1), ({"zone": "Asia/Tokyo", "reading": "0.3"}, 2)])
+@pytest.mark.parametrize(("options", "day"), [({}, 1), ({"zone": "Asia/Tokyo", "reading": "database"}, 2)])
 def test_a_cast_leaves_defaults_in_the_zone_of_the_server(db, options, day):
     db.do("CREATE TABLE t (c date, made timestamp DEFAULT now())")
     with running(db, "INSERT INTO t VALUES (:c::timestamptz::date)", **options) as sink:
@@ -35,10 +35,10 @@ def test_a_cast_leaves_defaults_in_the_zone_of_the_server(db, options, day):
     ("value", "reading", "zone", "used_zone", "levels"),
     [
         (":c::timestamptz::date", None, None, "America/New_York", ["ERROR"]),
-        (":c::timestamptz::date", "0.4", None, "America/New_York", ["WARNING"]),
-        (":c::timestamptz::date", "0.4", "UTC", "UTC", []),
-        (":c::timestamptz::date", "0.3", None, "America/New_York", []),
-        (":c", "0.4", None, "America/New_York", []),
+        (":c::timestamptz::date", "portable", None, "America/New_York", ["WARNING"]),
+        (":c::timestamptz::date", "portable", "UTC", "UTC", []),
+        (":c::timestamptz::date", "database", None, "America/New_York", []),
+        (":c", "portable", None, "America/New_York", []),
     ],
 )
 def test_the_zone_of_now_is_reported_unless_the_chosen_release_used_it(
@@ -64,7 +64,7 @@ def test_a_statement_that_converts_a_time_runs_in_the_zone_that_the_user_names(d
 
 
 @on("postgresql")
-@pytest.mark.parametrize(("reading", "utc_hour"), [(None, 1), ("0.3", 5)])
+@pytest.mark.parametrize(("reading", "utc_hour"), [(None, 1), ("database", 5)])
 @pytest.mark.parametrize(
     "sql",
     [
@@ -114,7 +114,7 @@ def test_functions_keep_daylight_saving_time_beside_a_timestamp(db):
 
 @on("postgresql", "mariadb", "mysql")
 @pytest.mark.parametrize(
-    ("options", "hour"), [({}, 16), ({"reading": "0.3"}, 20), ({"reading": "0.4"}, 16), ({"zone": "UTC"}, 16)]
+    ("options", "hour"), [({}, 16), ({"reading": "database"}, 20), ({"reading": "portable"}, 16), ({"zone": "UTC"}, 16)]
 )
 def test_a_local_time_is_reported_until_the_user_chooses(db, options, hour, caplog):
     db.do(f"CREATE TABLE t (c {'timestamptz' if db.dialect == 'postgresql' else 'TIMESTAMP NULL'})")
@@ -152,7 +152,7 @@ def test_the_older_reading_is_tried_if_a_constraint_refuses_the_newer(db):
         sink.apply(f'{{"u": {value}}}')
         with pytest.raises(Reject):
             sink.apply(f'{{"u": {value}}}')
-    with running(db, reading="0.4") as sink, pytest.raises(Reject):
+    with running(db, reading="portable") as sink, pytest.raises(Reject):
         sink.apply(f'{{"c": {value}}}')
     assert db.count("t") == 2
 
@@ -182,7 +182,7 @@ def test_into_fills_an_identity_and_leaves_out_a_generated_column(db, columns):
 @on("sqlite", "mariadb")
 def test_the_older_reading_leaves_an_unfit_value_to_the_condition_around_it(db):
     db.do("CREATE TABLE t (c INT)")
-    with running(db, "INSERT INTO t VALUES (CASE WHEN :is_count THEN :c END)", reading="0.3") as sink:
+    with running(db, "INSERT INTO t VALUES (CASE WHEN :is_count THEN :c END)", reading="database") as sink:
         sink.apply('{"is_count": false, "c": "route 66"}')
     assert db.ask("SELECT c FROM t") == [(None,)]
 

@@ -192,13 +192,15 @@ def test_the_command_converts_times_by_its_options(shop, start, cluster, topic, 
 
 
 @pytest.mark.long
-def test_the_command_converts_each_field_by_its_own_option(shop, start, cluster, topic):
+@pytest.mark.parametrize(("reading", "flag"), [("database", "1"), ("0.3", "1"), ("portable", "true"), ("0.4", "true")])
+@pytest.mark.sample(2)
+def test_the_command_converts_each_field_by_its_own_option(shop, start, cluster, topic, reading, flag):
     shop.do("CREATE TABLE sale (paid DATETIME, changed DATETIME, token BLOB, flag TEXT)")
     with Tally(cluster.url) as tally:
         tally.publish(topic, {"Paid": 1931040101000, "changed": 1931040101000000, "token": "AP8=", "flag": True})
-    start(topic, "--into=sale", "--time-unit=paid=ms", "--time-unit=us", "--base64=token", "--reading=0.3")
+    start(topic, "--into=sale", "--time-unit=paid=ms", "--time-unit=us", "--base64=token", f"--reading={reading}")
     wait_for("the row", lambda: shop.count("sale"))
-    assert shop.ask("SELECT * FROM sale") == [("2031-03-12 00:01:41", "2031-03-12 00:01:41", b"\x00\xff", "1")]
+    assert shop.ask("SELECT * FROM sale") == [("2031-03-12 00:01:41", "2031-03-12 00:01:41", b"\x00\xff", flag)]
 
 
 @every_dialect
