@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.needs import NEEDS
+from tests.support.promises import PROMISES
 from tests.support.tables import for_each
 
 HERE = Path(__file__).resolve().parent
@@ -208,9 +209,12 @@ def test_soak_tests_do_not_count_as_run_in_ci() -> None:
 
 def test_every_promise_has_a_test_that_runs_in_ci() -> None:
     in_ci = {name for path in HERE.rglob("test_*.py") for name in names_in_ci(path.read_text(encoding="utf-8"))}
-    promises = re.findall(r"^\| (P\d+) \|(.*)", (HERE.parent / "docs/promises.md").read_text("utf-8"), re.MULTILINE)
-    assert promises
-    assert [number for number, row in promises if not in_ci & set(re.findall(r"`(test_\w+)`", row))] == []
+    assert [number for number, tests in PROMISES.items() if not in_ci & tests] == []
+
+
+def test_the_manual_states_each_tested_promise_once_and_no_other() -> None:
+    page = (HERE.parent / "docs/promises.md").read_text("utf-8")
+    assert sorted(re.findall(r"^- \*\*(P\d+)", page, re.MULTILINE)) == sorted(PROMISES)
 
 
 def test_each_file_of_compatibility_tests_has_one_that_runs_in_ci() -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.paths import ROOT
 from tests.support.project_files import OTHERS, PACKAGES, PAGES, TEXTS, faults, files
+from tests.support.promises import PROMISES
 
 FUNCTION_LINES_MAX = 70
 TEXT_COLUMNS_MAX = 120
@@ -258,7 +259,7 @@ def test_every_folder_of_code_is_a_package() -> None:
 
 
 def test_the_tests_listed_for_promises_exist() -> None:
-    promised = set(re.findall(r"`(test_\w+)[`[]", (ROOT / "docs" / "promises.md").read_text(encoding="utf-8")))
+    promised = {test.partition("[")[0] for tests in PROMISES.values() for test in tests}
     there = {function.name for path in files("tests") for function in functions(tree(path))}
     assert promised
     assert promised <= there, f"no such test: {sorted(promised - there)}"

@@ -1,7 +1,7 @@
 """Load the mutants from the TOML files in this folder, one table per mutant.
 
 A mutant replaces a piece of source text that must occur exactly once in its file. `aimed` lists the tests that should
-catch it. `breaks` names the promises of docs/promises.md that it breaks; each of them must list all of those tests.
+catch it. `breaks` names the promises that it breaks; tests/promises.toml must list all of those tests for each.
 """
 
 from __future__ import annotations

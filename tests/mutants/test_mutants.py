@@ -1,6 +1,5 @@
 """The mutants apply to the current source, are numerous enough, and are killed."""
 
-import re
 import subprocess
 import sys
 from collections import Counter
@@ -18,14 +17,10 @@ from tests.mutants.site import Site
 from tests.simulator.__main__ import line_of
 from tests.simulator.run import Report
 from tests.simulator.world import Figures
+from tests.support.promises import PROMISES
 from tests.support.tables import for_each
 
 MUTANTS = load()
-PROMISES = {
-    number: set(re.findall(r"`(test_[^`]+)`", row))
-    for number, row in re.findall(r"^\| (P\d+) \|(.*)", (ROOT / "docs/promises.md").read_text("utf-8"), re.MULTILINE)
-}
-"""The tests that each promise lists: whole functions, or single cases such as `test_raft_scenario[read_index]`."""
 HARMLESS = Mutant(
     name="harmless",
     group="queues",
