@@ -114,6 +114,66 @@ class EndTransactionReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class PrepareBatchRequest(_message.Message):
+    __slots__ = ("transactions",)
+    TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    transactions: _containers.RepeatedCompositeFieldContainer[PrepareTransactionRequest]
+    def __init__(self, transactions: _Optional[_Iterable[_Union[PrepareTransactionRequest, _Mapping]]] = ...) -> None: ...
+
+class PrepareBatchReply(_message.Message):
+    __slots__ = ("results",)
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[PrepareResult]
+    def __init__(self, results: _Optional[_Iterable[_Union[PrepareResult, _Mapping]]] = ...) -> None: ...
+
+class PrepareResult(_message.Message):
+    __slots__ = ("reply", "error")
+    REPLY_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    reply: PrepareTransactionReply
+    error: TransactionError
+    def __init__(self, reply: _Optional[_Union[PrepareTransactionReply, _Mapping]] = ..., error: _Optional[_Union[TransactionError, _Mapping]] = ...) -> None: ...
+
+class EndBatchRequest(_message.Message):
+    __slots__ = ("transactions",)
+    TRANSACTIONS_FIELD_NUMBER: _ClassVar[int]
+    transactions: _containers.RepeatedCompositeFieldContainer[EndTransactionRequest]
+    def __init__(self, transactions: _Optional[_Iterable[_Union[EndTransactionRequest, _Mapping]]] = ...) -> None: ...
+
+class EndBatchReply(_message.Message):
+    __slots__ = ("results",)
+    RESULTS_FIELD_NUMBER: _ClassVar[int]
+    results: _containers.RepeatedCompositeFieldContainer[EndResult]
+    def __init__(self, results: _Optional[_Iterable[_Union[EndResult, _Mapping]]] = ...) -> None: ...
+
+class EndResult(_message.Message):
+    __slots__ = ("reply", "error")
+    REPLY_FIELD_NUMBER: _ClassVar[int]
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    reply: EndTransactionReply
+    error: TransactionError
+    def __init__(self, reply: _Optional[_Union[EndTransactionReply, _Mapping]] = ..., error: _Optional[_Union[TransactionError, _Mapping]] = ...) -> None: ...
+
+class TransactionError(_message.Message):
+    __slots__ = ("status", "code", "name", "message", "hint", "definite", "retryable", "retry_after_ms")
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    CODE_FIELD_NUMBER: _ClassVar[int]
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    HINT_FIELD_NUMBER: _ClassVar[int]
+    DEFINITE_FIELD_NUMBER: _ClassVar[int]
+    RETRYABLE_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    status: int
+    code: str
+    name: str
+    message: str
+    hint: str
+    definite: bool
+    retryable: bool
+    retry_after_ms: int
+    def __init__(self, status: _Optional[int] = ..., code: _Optional[str] = ..., name: _Optional[str] = ..., message: _Optional[str] = ..., hint: _Optional[str] = ..., definite: bool = ..., retryable: bool = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
+
 class ChecksRequest(_message.Message):
     __slots__ = ("producer_group", "heartbeat_ms")
     PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]

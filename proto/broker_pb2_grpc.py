@@ -44,6 +44,21 @@ class BrokerStub(object):
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.EndTransactionRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_broker__pb2.EndTransactionReply.FromString,
                 )
+        self.PrepareBatch = channel.unary_unary(
+                '/tallymq.v1.Broker/PrepareBatch',
+                request_serializer=tallymq_dot_proto_dot_broker__pb2.PrepareBatchRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_broker__pb2.PrepareBatchReply.FromString,
+                )
+        self.CommitBatch = channel.unary_unary(
+                '/tallymq.v1.Broker/CommitBatch',
+                request_serializer=tallymq_dot_proto_dot_broker__pb2.EndBatchRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_broker__pb2.EndBatchReply.FromString,
+                )
+        self.RollbackBatch = channel.unary_unary(
+                '/tallymq.v1.Broker/RollbackBatch',
+                request_serializer=tallymq_dot_proto_dot_broker__pb2.EndBatchRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_broker__pb2.EndBatchReply.FromString,
+                )
         self.Checks = channel.unary_stream(
                 '/tallymq.v1.Broker/Checks',
                 request_serializer=tallymq_dot_proto_dot_broker__pb2.ChecksRequest.SerializeToString,
@@ -120,6 +135,26 @@ class BrokerServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Rollback(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PrepareBatch(self, request, context):
+        """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
+        transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CommitBatch(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RollbackBatch(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -206,6 +241,21 @@ def add_BrokerServicer_to_server(servicer, server):
                     servicer.Rollback,
                     request_deserializer=tallymq_dot_proto_dot_broker__pb2.EndTransactionRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_broker__pb2.EndTransactionReply.SerializeToString,
+            ),
+            'PrepareBatch': grpc.unary_unary_rpc_method_handler(
+                    servicer.PrepareBatch,
+                    request_deserializer=tallymq_dot_proto_dot_broker__pb2.PrepareBatchRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_broker__pb2.PrepareBatchReply.SerializeToString,
+            ),
+            'CommitBatch': grpc.unary_unary_rpc_method_handler(
+                    servicer.CommitBatch,
+                    request_deserializer=tallymq_dot_proto_dot_broker__pb2.EndBatchRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_broker__pb2.EndBatchReply.SerializeToString,
+            ),
+            'RollbackBatch': grpc.unary_unary_rpc_method_handler(
+                    servicer.RollbackBatch,
+                    request_deserializer=tallymq_dot_proto_dot_broker__pb2.EndBatchRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_broker__pb2.EndBatchReply.SerializeToString,
             ),
             'Checks': grpc.unary_stream_rpc_method_handler(
                     servicer.Checks,
@@ -351,6 +401,57 @@ class Broker(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/Rollback',
             tallymq_dot_proto_dot_broker__pb2.EndTransactionRequest.SerializeToString,
             tallymq_dot_proto_dot_broker__pb2.EndTransactionReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def PrepareBatch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/PrepareBatch',
+            tallymq_dot_proto_dot_broker__pb2.PrepareBatchRequest.SerializeToString,
+            tallymq_dot_proto_dot_broker__pb2.PrepareBatchReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def CommitBatch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/CommitBatch',
+            tallymq_dot_proto_dot_broker__pb2.EndBatchRequest.SerializeToString,
+            tallymq_dot_proto_dot_broker__pb2.EndBatchReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def RollbackBatch(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Broker/RollbackBatch',
+            tallymq_dot_proto_dot_broker__pb2.EndBatchRequest.SerializeToString,
+            tallymq_dot_proto_dot_broker__pb2.EndBatchReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

@@ -44,6 +44,12 @@ class BrokerStub:
     Commit: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndTransactionRequest, _broker_pb2.EndTransactionReply]
     """Commit and Rollback decide a transaction, and also answer a check. The first decision is final; a repeat succeeds."""
     Rollback: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndTransactionRequest, _broker_pb2.EndTransactionReply]
+    PrepareBatch: _grpc.UnaryUnaryMultiCallable[_broker_pb2.PrepareBatchRequest, _broker_pb2.PrepareBatchReply]
+    """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
+    transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+    """
+    CommitBatch: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]
+    RollbackBatch: _grpc.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]
     Checks: _grpc.UnaryStreamMultiCallable[_broker_pb2.ChecksRequest, _broker_pb2.TransactionCheck]
     """Streams the group's undecided transactions, again and again with backoff, until each is decided."""
     Receive: _grpc.UnaryUnaryMultiCallable[_broker_pb2.ReceiveRequest, _broker_pb2.ReceiveReply]
@@ -73,6 +79,12 @@ class BrokerAsyncStub(BrokerStub):
     Commit: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndTransactionRequest, _broker_pb2.EndTransactionReply]  # type: ignore[assignment]
     """Commit and Rollback decide a transaction, and also answer a check. The first decision is final; a repeat succeeds."""
     Rollback: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndTransactionRequest, _broker_pb2.EndTransactionReply]  # type: ignore[assignment]
+    PrepareBatch: _aio.UnaryUnaryMultiCallable[_broker_pb2.PrepareBatchRequest, _broker_pb2.PrepareBatchReply]  # type: ignore[assignment]
+    """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
+    transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+    """
+    CommitBatch: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]  # type: ignore[assignment]
+    RollbackBatch: _aio.UnaryUnaryMultiCallable[_broker_pb2.EndBatchRequest, _broker_pb2.EndBatchReply]  # type: ignore[assignment]
     Checks: _aio.UnaryStreamMultiCallable[_broker_pb2.ChecksRequest, _broker_pb2.TransactionCheck]  # type: ignore[assignment]
     """Streams the group's undecided transactions, again and again with backoff, until each is decided."""
     Receive: _aio.UnaryUnaryMultiCallable[_broker_pb2.ReceiveRequest, _broker_pb2.ReceiveReply]  # type: ignore[assignment]
@@ -135,6 +147,30 @@ class BrokerServicer(metaclass=_abc_1.ABCMeta):
         request: _broker_pb2.EndTransactionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_broker_pb2.EndTransactionReply, _abc.Awaitable[_broker_pb2.EndTransactionReply]]: ...
+
+    @_abc_1.abstractmethod
+    def PrepareBatch(
+        self,
+        request: _broker_pb2.PrepareBatchRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.PrepareBatchReply, _abc.Awaitable[_broker_pb2.PrepareBatchReply]]:
+        """These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
+        transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+        """
+
+    @_abc_1.abstractmethod
+    def CommitBatch(
+        self,
+        request: _broker_pb2.EndBatchRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.EndBatchReply, _abc.Awaitable[_broker_pb2.EndBatchReply]]: ...
+
+    @_abc_1.abstractmethod
+    def RollbackBatch(
+        self,
+        request: _broker_pb2.EndBatchRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_broker_pb2.EndBatchReply, _abc.Awaitable[_broker_pb2.EndBatchReply]]: ...
 
     @_abc_1.abstractmethod
     def Checks(

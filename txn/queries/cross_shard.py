@@ -140,3 +140,10 @@ def transaction_of(view: View, own_shard: int, half: HalfInfo) -> tuple[str, tup
     references = [batch.source.reference for batch in frame.batches[1:]]
     siblings = [Participant(own_shard, reference.index, reference.batch) for reference in references]
     return frame.request_id, (*siblings, *state.participants)
+
+
+def record_request_ids(view: View, half: HalfInfo) -> tuple[str, ...]:
+    """Return the request id of each record of a half batch, or none if the records have no ids of their own."""
+    frame = reading(view).get(keys.frame_key(half.instance, half.sequence), FrameState)
+    assert frame is not None, "a frame outlives its half batches"
+    return frame.record_request_ids[half.first_position : half.first_position + half.reference.count]

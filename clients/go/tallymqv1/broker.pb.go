@@ -662,6 +662,449 @@ func (*EndTransactionReply) Descriptor() ([]byte, []int) {
 	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{10}
 }
 
+type PrepareBatchRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Each needs a request_id, and may be retried alone or in any batch. Together they have at most 1,000 messages.
+	// Like concurrent calls, they have no order among themselves.
+	Transactions  []*PrepareTransactionRequest `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrepareBatchRequest) Reset() {
+	*x = PrepareBatchRequest{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrepareBatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrepareBatchRequest) ProtoMessage() {}
+
+func (x *PrepareBatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrepareBatchRequest.ProtoReflect.Descriptor instead.
+func (*PrepareBatchRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *PrepareBatchRequest) GetTransactions() []*PrepareTransactionRequest {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+type PrepareBatchReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Results       []*PrepareResult       `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"` // In request order.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrepareBatchReply) Reset() {
+	*x = PrepareBatchReply{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrepareBatchReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrepareBatchReply) ProtoMessage() {}
+
+func (x *PrepareBatchReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrepareBatchReply.ProtoReflect.Descriptor instead.
+func (*PrepareBatchReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *PrepareBatchReply) GetResults() []*PrepareResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+type PrepareResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Result:
+	//
+	//	*PrepareResult_Reply
+	//	*PrepareResult_Error
+	Result        isPrepareResult_Result `protobuf_oneof:"result"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PrepareResult) Reset() {
+	*x = PrepareResult{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PrepareResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PrepareResult) ProtoMessage() {}
+
+func (x *PrepareResult) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PrepareResult.ProtoReflect.Descriptor instead.
+func (*PrepareResult) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *PrepareResult) GetResult() isPrepareResult_Result {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *PrepareResult) GetReply() *PrepareTransactionReply {
+	if x != nil {
+		if x, ok := x.Result.(*PrepareResult_Reply); ok {
+			return x.Reply
+		}
+	}
+	return nil
+}
+
+func (x *PrepareResult) GetError() *TransactionError {
+	if x != nil {
+		if x, ok := x.Result.(*PrepareResult_Error); ok {
+			return x.Error
+		}
+	}
+	return nil
+}
+
+type isPrepareResult_Result interface {
+	isPrepareResult_Result()
+}
+
+type PrepareResult_Reply struct {
+	Reply *PrepareTransactionReply `protobuf:"bytes,1,opt,name=reply,proto3,oneof"`
+}
+
+type PrepareResult_Error struct {
+	Error *TransactionError `protobuf:"bytes,2,opt,name=error,proto3,oneof"`
+}
+
+func (*PrepareResult_Reply) isPrepareResult_Result() {}
+
+func (*PrepareResult_Error) isPrepareResult_Result() {}
+
+type EndBatchRequest struct {
+	state         protoimpl.MessageState   `protogen:"open.v1"`
+	Transactions  []*EndTransactionRequest `protobuf:"bytes,1,rep,name=transactions,proto3" json:"transactions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndBatchRequest) Reset() {
+	*x = EndBatchRequest{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndBatchRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndBatchRequest) ProtoMessage() {}
+
+func (x *EndBatchRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndBatchRequest.ProtoReflect.Descriptor instead.
+func (*EndBatchRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *EndBatchRequest) GetTransactions() []*EndTransactionRequest {
+	if x != nil {
+		return x.Transactions
+	}
+	return nil
+}
+
+type EndBatchReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Results       []*EndResult           `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"` // In request order.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndBatchReply) Reset() {
+	*x = EndBatchReply{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndBatchReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndBatchReply) ProtoMessage() {}
+
+func (x *EndBatchReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndBatchReply.ProtoReflect.Descriptor instead.
+func (*EndBatchReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *EndBatchReply) GetResults() []*EndResult {
+	if x != nil {
+		return x.Results
+	}
+	return nil
+}
+
+type EndResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Types that are valid to be assigned to Result:
+	//
+	//	*EndResult_Reply
+	//	*EndResult_Error
+	Result        isEndResult_Result `protobuf_oneof:"result"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *EndResult) Reset() {
+	*x = EndResult{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *EndResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*EndResult) ProtoMessage() {}
+
+func (x *EndResult) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use EndResult.ProtoReflect.Descriptor instead.
+func (*EndResult) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *EndResult) GetResult() isEndResult_Result {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *EndResult) GetReply() *EndTransactionReply {
+	if x != nil {
+		if x, ok := x.Result.(*EndResult_Reply); ok {
+			return x.Reply
+		}
+	}
+	return nil
+}
+
+func (x *EndResult) GetError() *TransactionError {
+	if x != nil {
+		if x, ok := x.Result.(*EndResult_Error); ok {
+			return x.Error
+		}
+	}
+	return nil
+}
+
+type isEndResult_Result interface {
+	isEndResult_Result()
+}
+
+type EndResult_Reply struct {
+	Reply *EndTransactionReply `protobuf:"bytes,1,opt,name=reply,proto3,oneof"`
+}
+
+type EndResult_Error struct {
+	Error *TransactionError `protobuf:"bytes,2,opt,name=error,proto3,oneof"`
+}
+
+func (*EndResult_Reply) isEndResult_Result() {}
+
+func (*EndResult_Error) isEndResult_Result() {}
+
+// The error of one transaction in a batch. See docs/errors.md.
+type TransactionError struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        uint32                 `protobuf:"varint,1,opt,name=status,proto3" json:"status,omitempty"`     // The number of the gRPC status code, such as 5 for NOT_FOUND.
+	Code          string                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"`          // Such as TMQ-TXN-010.
+	Name          string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`          // Such as UNKNOWN_TOPIC.
+	Message       string                 `protobuf:"bytes,4,opt,name=message,proto3" json:"message,omitempty"`    // What happened.
+	Hint          string                 `protobuf:"bytes,5,opt,name=hint,proto3" json:"hint,omitempty"`          // What to do.
+	Definite      bool                   `protobuf:"varint,6,opt,name=definite,proto3" json:"definite,omitempty"` // This attempt certainly had no effect.
+	Retryable     bool                   `protobuf:"varint,7,opt,name=retryable,proto3" json:"retryable,omitempty"`
+	RetryAfterMs  uint32                 `protobuf:"varint,8,opt,name=retry_after_ms,json=retryAfterMs,proto3" json:"retry_after_ms,omitempty"` // Wait at least so long before a retry.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TransactionError) Reset() {
+	*x = TransactionError{}
+	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TransactionError) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TransactionError) ProtoMessage() {}
+
+func (x *TransactionError) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TransactionError.ProtoReflect.Descriptor instead.
+func (*TransactionError) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *TransactionError) GetStatus() uint32 {
+	if x != nil {
+		return x.Status
+	}
+	return 0
+}
+
+func (x *TransactionError) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *TransactionError) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TransactionError) GetMessage() string {
+	if x != nil {
+		return x.Message
+	}
+	return ""
+}
+
+func (x *TransactionError) GetHint() string {
+	if x != nil {
+		return x.Hint
+	}
+	return ""
+}
+
+func (x *TransactionError) GetDefinite() bool {
+	if x != nil {
+		return x.Definite
+	}
+	return false
+}
+
+func (x *TransactionError) GetRetryable() bool {
+	if x != nil {
+		return x.Retryable
+	}
+	return false
+}
+
+func (x *TransactionError) GetRetryAfterMs() uint32 {
+	if x != nil {
+		return x.RetryAfterMs
+	}
+	return 0
+}
+
 type ChecksRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ProducerGroup string                 `protobuf:"bytes,1,opt,name=producer_group,json=producerGroup,proto3" json:"producer_group,omitempty"`
@@ -672,7 +1115,7 @@ type ChecksRequest struct {
 
 func (x *ChecksRequest) Reset() {
 	*x = ChecksRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -684,7 +1127,7 @@ func (x *ChecksRequest) String() string {
 func (*ChecksRequest) ProtoMessage() {}
 
 func (x *ChecksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[11]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -697,7 +1140,7 @@ func (x *ChecksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChecksRequest.ProtoReflect.Descriptor instead.
 func (*ChecksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{11}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ChecksRequest) GetProducerGroup() string {
@@ -733,7 +1176,7 @@ type TransactionCheck struct {
 
 func (x *TransactionCheck) Reset() {
 	*x = TransactionCheck{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -745,7 +1188,7 @@ func (x *TransactionCheck) String() string {
 func (*TransactionCheck) ProtoMessage() {}
 
 func (x *TransactionCheck) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[12]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -758,7 +1201,7 @@ func (x *TransactionCheck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionCheck.ProtoReflect.Descriptor instead.
 func (*TransactionCheck) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{12}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *TransactionCheck) GetTransactionId() string {
@@ -839,7 +1282,7 @@ type CheckedMessage struct {
 
 func (x *CheckedMessage) Reset() {
 	*x = CheckedMessage{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -851,7 +1294,7 @@ func (x *CheckedMessage) String() string {
 func (*CheckedMessage) ProtoMessage() {}
 
 func (x *CheckedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[13]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -864,7 +1307,7 @@ func (x *CheckedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckedMessage.ProtoReflect.Descriptor instead.
 func (*CheckedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{13}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *CheckedMessage) GetId() string {
@@ -943,7 +1386,7 @@ type ReceiveRequest struct {
 
 func (x *ReceiveRequest) Reset() {
 	*x = ReceiveRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1398,7 @@ func (x *ReceiveRequest) String() string {
 func (*ReceiveRequest) ProtoMessage() {}
 
 func (x *ReceiveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[14]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1411,7 @@ func (x *ReceiveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveRequest.ProtoReflect.Descriptor instead.
 func (*ReceiveRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{14}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ReceiveRequest) GetTopic() string {
@@ -1071,7 +1514,7 @@ type ReceiveReply struct {
 
 func (x *ReceiveReply) Reset() {
 	*x = ReceiveReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1083,7 +1526,7 @@ func (x *ReceiveReply) String() string {
 func (*ReceiveReply) ProtoMessage() {}
 
 func (x *ReceiveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[15]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1096,7 +1539,7 @@ func (x *ReceiveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiveReply.ProtoReflect.Descriptor instead.
 func (*ReceiveReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{15}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReceiveReply) GetMessages() []*ReceivedMessage {
@@ -1143,7 +1586,7 @@ type ReceivedMessage struct {
 
 func (x *ReceivedMessage) Reset() {
 	*x = ReceivedMessage{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1155,7 +1598,7 @@ func (x *ReceivedMessage) String() string {
 func (*ReceivedMessage) ProtoMessage() {}
 
 func (x *ReceivedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[16]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1168,7 +1611,7 @@ func (x *ReceivedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceivedMessage.ProtoReflect.Descriptor instead.
 func (*ReceivedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{16}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReceivedMessage) GetId() string {
@@ -1363,7 +1806,7 @@ type BroadcastRequest struct {
 
 func (x *BroadcastRequest) Reset() {
 	*x = BroadcastRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1375,7 +1818,7 @@ func (x *BroadcastRequest) String() string {
 func (*BroadcastRequest) ProtoMessage() {}
 
 func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[17]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1388,7 +1831,7 @@ func (x *BroadcastRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastRequest.ProtoReflect.Descriptor instead.
 func (*BroadcastRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{17}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *BroadcastRequest) GetTopic() string {
@@ -1466,7 +1909,7 @@ type BroadcastReply struct {
 
 func (x *BroadcastReply) Reset() {
 	*x = BroadcastReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1478,7 +1921,7 @@ func (x *BroadcastReply) String() string {
 func (*BroadcastReply) ProtoMessage() {}
 
 func (x *BroadcastReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[18]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1491,7 +1934,7 @@ func (x *BroadcastReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BroadcastReply.ProtoReflect.Descriptor instead.
 func (*BroadcastReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{18}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *BroadcastReply) GetMessages() []*ReceivedMessage {
@@ -1531,7 +1974,7 @@ type AckRequest struct {
 
 func (x *AckRequest) Reset() {
 	*x = AckRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1543,7 +1986,7 @@ func (x *AckRequest) String() string {
 func (*AckRequest) ProtoMessage() {}
 
 func (x *AckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[19]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1556,7 +1999,7 @@ func (x *AckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AckRequest.ProtoReflect.Descriptor instead.
 func (*AckRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{19}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *AckRequest) GetReceipts() []string {
@@ -1578,7 +2021,7 @@ type NackRequest struct {
 
 func (x *NackRequest) Reset() {
 	*x = NackRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +2033,7 @@ func (x *NackRequest) String() string {
 func (*NackRequest) ProtoMessage() {}
 
 func (x *NackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[20]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +2046,7 @@ func (x *NackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NackRequest.ProtoReflect.Descriptor instead.
 func (*NackRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{20}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NackRequest) GetReceipts() []string {
@@ -1644,7 +2087,7 @@ type ReleaseLeaseRequest struct {
 
 func (x *ReleaseLeaseRequest) Reset() {
 	*x = ReleaseLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1656,7 +2099,7 @@ func (x *ReleaseLeaseRequest) String() string {
 func (*ReleaseLeaseRequest) ProtoMessage() {}
 
 func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[21]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1669,7 +2112,7 @@ func (x *ReleaseLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{21}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ReleaseLeaseRequest) GetReceipts() []string {
@@ -1697,7 +2140,7 @@ type ExtendLeaseRequest struct {
 
 func (x *ExtendLeaseRequest) Reset() {
 	*x = ExtendLeaseRequest{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1709,7 +2152,7 @@ func (x *ExtendLeaseRequest) String() string {
 func (*ExtendLeaseRequest) ProtoMessage() {}
 
 func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[22]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1722,7 +2165,7 @@ func (x *ExtendLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExtendLeaseRequest.ProtoReflect.Descriptor instead.
 func (*ExtendLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{22}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExtendLeaseRequest) GetReceipts() []string {
@@ -1755,7 +2198,7 @@ type SettleReply struct {
 
 func (x *SettleReply) Reset() {
 	*x = SettleReply{}
-	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1767,7 +2210,7 @@ func (x *SettleReply) String() string {
 func (*SettleReply) ProtoMessage() {}
 
 func (x *SettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_broker_proto_msgTypes[23]
+	mi := &file_tallymq_proto_broker_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1780,7 +2223,7 @@ func (x *SettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleReply.ProtoReflect.Descriptor instead.
 func (*SettleReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{23}
+	return file_tallymq_proto_broker_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SettleReply) GetDelayed() bool {
@@ -1844,7 +2287,32 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\bdatabase\x18\x05 \x01(\tR\bdatabase\">\n" +
 	"\x15EndTransactionRequest\x12%\n" +
 	"\x0etransaction_id\x18\x01 \x01(\tR\rtransactionId\"\x15\n" +
-	"\x13EndTransactionReply\"Y\n" +
+	"\x13EndTransactionReply\"`\n" +
+	"\x13PrepareBatchRequest\x12I\n" +
+	"\ftransactions\x18\x01 \x03(\v2%.tallymq.v1.PrepareTransactionRequestR\ftransactions\"H\n" +
+	"\x11PrepareBatchReply\x123\n" +
+	"\aresults\x18\x01 \x03(\v2\x19.tallymq.v1.PrepareResultR\aresults\"\x8c\x01\n" +
+	"\rPrepareResult\x12;\n" +
+	"\x05reply\x18\x01 \x01(\v2#.tallymq.v1.PrepareTransactionReplyH\x00R\x05reply\x124\n" +
+	"\x05error\x18\x02 \x01(\v2\x1c.tallymq.v1.TransactionErrorH\x00R\x05errorB\b\n" +
+	"\x06result\"X\n" +
+	"\x0fEndBatchRequest\x12E\n" +
+	"\ftransactions\x18\x01 \x03(\v2!.tallymq.v1.EndTransactionRequestR\ftransactions\"@\n" +
+	"\rEndBatchReply\x12/\n" +
+	"\aresults\x18\x01 \x03(\v2\x15.tallymq.v1.EndResultR\aresults\"\x84\x01\n" +
+	"\tEndResult\x127\n" +
+	"\x05reply\x18\x01 \x01(\v2\x1f.tallymq.v1.EndTransactionReplyH\x00R\x05reply\x124\n" +
+	"\x05error\x18\x02 \x01(\v2\x1c.tallymq.v1.TransactionErrorH\x00R\x05errorB\b\n" +
+	"\x06result\"\xe0\x01\n" +
+	"\x10TransactionError\x12\x16\n" +
+	"\x06status\x18\x01 \x01(\rR\x06status\x12\x12\n" +
+	"\x04code\x18\x02 \x01(\tR\x04code\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
+	"\amessage\x18\x04 \x01(\tR\amessage\x12\x12\n" +
+	"\x04hint\x18\x05 \x01(\tR\x04hint\x12\x1a\n" +
+	"\bdefinite\x18\x06 \x01(\bR\bdefinite\x12\x1c\n" +
+	"\tretryable\x18\a \x01(\bR\tretryable\x12$\n" +
+	"\x0eretry_after_ms\x18\b \x01(\rR\fretryAfterMs\"Y\n" +
 	"\rChecksRequest\x12%\n" +
 	"\x0eproducer_group\x18\x01 \x01(\tR\rproducerGroup\x12!\n" +
 	"\fheartbeat_ms\x18\x02 \x01(\rR\vheartbeatMs\"\xba\x02\n" +
@@ -1952,14 +2420,17 @@ const file_tallymq_proto_broker_proto_rawDesc = "" +
 	"\blease_ms\x18\x02 \x01(\rR\aleaseMs\x12#\n" +
 	"\rbegin_attempt\x18\x03 \x01(\bR\fbeginAttempt\"'\n" +
 	"\vSettleReply\x12\x18\n" +
-	"\adelayed\x18\x01 \x01(\bR\adelayed2\xfc\x06\n" +
+	"\adelayed\x18\x01 \x01(\bR\adelayed2\xdc\b\n" +
 	"\x06Broker\x126\n" +
 	"\x04Send\x12\x17.tallymq.v1.SendRequest\x1a\x15.tallymq.v1.SendReply\x12E\n" +
 	"\tGetLayout\x12\x1c.tallymq.v1.GetLayoutRequest\x1a\x1a.tallymq.v1.GetLayoutReply\x12<\n" +
 	"\x06Cancel\x12\x19.tallymq.v1.CancelRequest\x1a\x17.tallymq.v1.CancelReply\x12U\n" +
 	"\aPrepare\x12%.tallymq.v1.PrepareTransactionRequest\x1a#.tallymq.v1.PrepareTransactionReply\x12L\n" +
 	"\x06Commit\x12!.tallymq.v1.EndTransactionRequest\x1a\x1f.tallymq.v1.EndTransactionReply\x12N\n" +
-	"\bRollback\x12!.tallymq.v1.EndTransactionRequest\x1a\x1f.tallymq.v1.EndTransactionReply\x12C\n" +
+	"\bRollback\x12!.tallymq.v1.EndTransactionRequest\x1a\x1f.tallymq.v1.EndTransactionReply\x12N\n" +
+	"\fPrepareBatch\x12\x1f.tallymq.v1.PrepareBatchRequest\x1a\x1d.tallymq.v1.PrepareBatchReply\x12E\n" +
+	"\vCommitBatch\x12\x1b.tallymq.v1.EndBatchRequest\x1a\x19.tallymq.v1.EndBatchReply\x12G\n" +
+	"\rRollbackBatch\x12\x1b.tallymq.v1.EndBatchRequest\x1a\x19.tallymq.v1.EndBatchReply\x12C\n" +
 	"\x06Checks\x12\x19.tallymq.v1.ChecksRequest\x1a\x1c.tallymq.v1.TransactionCheck0\x01\x12?\n" +
 	"\aReceive\x12\x1a.tallymq.v1.ReceiveRequest\x1a\x18.tallymq.v1.ReceiveReply\x12@\n" +
 	"\x04Read\x12\x1c.tallymq.v1.BroadcastRequest\x1a\x1a.tallymq.v1.BroadcastReply\x126\n" +
@@ -1983,7 +2454,7 @@ func file_tallymq_proto_broker_proto_rawDescGZIP() []byte {
 	return file_tallymq_proto_broker_proto_rawDescData
 }
 
-var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_tallymq_proto_broker_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*Message)(nil),                   // 0: tallymq.v1.Message
 	(*GetLayoutRequest)(nil),          // 1: tallymq.v1.GetLayoutRequest
@@ -1996,63 +2467,84 @@ var file_tallymq_proto_broker_proto_goTypes = []any{
 	(*PrepareTransactionReply)(nil),   // 8: tallymq.v1.PrepareTransactionReply
 	(*EndTransactionRequest)(nil),     // 9: tallymq.v1.EndTransactionRequest
 	(*EndTransactionReply)(nil),       // 10: tallymq.v1.EndTransactionReply
-	(*ChecksRequest)(nil),             // 11: tallymq.v1.ChecksRequest
-	(*TransactionCheck)(nil),          // 12: tallymq.v1.TransactionCheck
-	(*CheckedMessage)(nil),            // 13: tallymq.v1.CheckedMessage
-	(*ReceiveRequest)(nil),            // 14: tallymq.v1.ReceiveRequest
-	(*ReceiveReply)(nil),              // 15: tallymq.v1.ReceiveReply
-	(*ReceivedMessage)(nil),           // 16: tallymq.v1.ReceivedMessage
-	(*BroadcastRequest)(nil),          // 17: tallymq.v1.BroadcastRequest
-	(*BroadcastReply)(nil),            // 18: tallymq.v1.BroadcastReply
-	(*AckRequest)(nil),                // 19: tallymq.v1.AckRequest
-	(*NackRequest)(nil),               // 20: tallymq.v1.NackRequest
-	(*ReleaseLeaseRequest)(nil),       // 21: tallymq.v1.ReleaseLeaseRequest
-	(*ExtendLeaseRequest)(nil),        // 22: tallymq.v1.ExtendLeaseRequest
-	(*SettleReply)(nil),               // 23: tallymq.v1.SettleReply
-	nil,                               // 24: tallymq.v1.Message.HeadersEntry
-	nil,                               // 25: tallymq.v1.CheckedMessage.HeadersEntry
-	nil,                               // 26: tallymq.v1.ReceivedMessage.HeadersEntry
+	(*PrepareBatchRequest)(nil),       // 11: tallymq.v1.PrepareBatchRequest
+	(*PrepareBatchReply)(nil),         // 12: tallymq.v1.PrepareBatchReply
+	(*PrepareResult)(nil),             // 13: tallymq.v1.PrepareResult
+	(*EndBatchRequest)(nil),           // 14: tallymq.v1.EndBatchRequest
+	(*EndBatchReply)(nil),             // 15: tallymq.v1.EndBatchReply
+	(*EndResult)(nil),                 // 16: tallymq.v1.EndResult
+	(*TransactionError)(nil),          // 17: tallymq.v1.TransactionError
+	(*ChecksRequest)(nil),             // 18: tallymq.v1.ChecksRequest
+	(*TransactionCheck)(nil),          // 19: tallymq.v1.TransactionCheck
+	(*CheckedMessage)(nil),            // 20: tallymq.v1.CheckedMessage
+	(*ReceiveRequest)(nil),            // 21: tallymq.v1.ReceiveRequest
+	(*ReceiveReply)(nil),              // 22: tallymq.v1.ReceiveReply
+	(*ReceivedMessage)(nil),           // 23: tallymq.v1.ReceivedMessage
+	(*BroadcastRequest)(nil),          // 24: tallymq.v1.BroadcastRequest
+	(*BroadcastReply)(nil),            // 25: tallymq.v1.BroadcastReply
+	(*AckRequest)(nil),                // 26: tallymq.v1.AckRequest
+	(*NackRequest)(nil),               // 27: tallymq.v1.NackRequest
+	(*ReleaseLeaseRequest)(nil),       // 28: tallymq.v1.ReleaseLeaseRequest
+	(*ExtendLeaseRequest)(nil),        // 29: tallymq.v1.ExtendLeaseRequest
+	(*SettleReply)(nil),               // 30: tallymq.v1.SettleReply
+	nil,                               // 31: tallymq.v1.Message.HeadersEntry
+	nil,                               // 32: tallymq.v1.CheckedMessage.HeadersEntry
+	nil,                               // 33: tallymq.v1.ReceivedMessage.HeadersEntry
 }
 var file_tallymq_proto_broker_proto_depIdxs = []int32{
-	24, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
+	31, // 0: tallymq.v1.Message.headers:type_name -> tallymq.v1.Message.HeadersEntry
 	0,  // 1: tallymq.v1.SendRequest.messages:type_name -> tallymq.v1.Message
 	0,  // 2: tallymq.v1.PrepareTransactionRequest.messages:type_name -> tallymq.v1.Message
-	13, // 3: tallymq.v1.TransactionCheck.messages:type_name -> tallymq.v1.CheckedMessage
-	25, // 4: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
-	16, // 5: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	26, // 6: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
-	16, // 7: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
-	3,  // 8: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
-	1,  // 9: tallymq.v1.Broker.GetLayout:input_type -> tallymq.v1.GetLayoutRequest
-	5,  // 10: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
-	7,  // 11: tallymq.v1.Broker.Prepare:input_type -> tallymq.v1.PrepareTransactionRequest
-	9,  // 12: tallymq.v1.Broker.Commit:input_type -> tallymq.v1.EndTransactionRequest
-	9,  // 13: tallymq.v1.Broker.Rollback:input_type -> tallymq.v1.EndTransactionRequest
-	11, // 14: tallymq.v1.Broker.Checks:input_type -> tallymq.v1.ChecksRequest
-	14, // 15: tallymq.v1.Broker.Receive:input_type -> tallymq.v1.ReceiveRequest
-	17, // 16: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
-	19, // 17: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
-	20, // 18: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
-	21, // 19: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
-	22, // 20: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
-	4,  // 21: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
-	2,  // 22: tallymq.v1.Broker.GetLayout:output_type -> tallymq.v1.GetLayoutReply
-	6,  // 23: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
-	8,  // 24: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
-	10, // 25: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
-	10, // 26: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
-	12, // 27: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
-	15, // 28: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
-	18, // 29: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
-	23, // 30: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
-	23, // 31: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
-	23, // 32: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
-	23, // 33: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
-	21, // [21:34] is the sub-list for method output_type
-	8,  // [8:21] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	7,  // 3: tallymq.v1.PrepareBatchRequest.transactions:type_name -> tallymq.v1.PrepareTransactionRequest
+	13, // 4: tallymq.v1.PrepareBatchReply.results:type_name -> tallymq.v1.PrepareResult
+	8,  // 5: tallymq.v1.PrepareResult.reply:type_name -> tallymq.v1.PrepareTransactionReply
+	17, // 6: tallymq.v1.PrepareResult.error:type_name -> tallymq.v1.TransactionError
+	9,  // 7: tallymq.v1.EndBatchRequest.transactions:type_name -> tallymq.v1.EndTransactionRequest
+	16, // 8: tallymq.v1.EndBatchReply.results:type_name -> tallymq.v1.EndResult
+	10, // 9: tallymq.v1.EndResult.reply:type_name -> tallymq.v1.EndTransactionReply
+	17, // 10: tallymq.v1.EndResult.error:type_name -> tallymq.v1.TransactionError
+	20, // 11: tallymq.v1.TransactionCheck.messages:type_name -> tallymq.v1.CheckedMessage
+	32, // 12: tallymq.v1.CheckedMessage.headers:type_name -> tallymq.v1.CheckedMessage.HeadersEntry
+	23, // 13: tallymq.v1.ReceiveReply.messages:type_name -> tallymq.v1.ReceivedMessage
+	33, // 14: tallymq.v1.ReceivedMessage.headers:type_name -> tallymq.v1.ReceivedMessage.HeadersEntry
+	23, // 15: tallymq.v1.BroadcastReply.messages:type_name -> tallymq.v1.ReceivedMessage
+	3,  // 16: tallymq.v1.Broker.Send:input_type -> tallymq.v1.SendRequest
+	1,  // 17: tallymq.v1.Broker.GetLayout:input_type -> tallymq.v1.GetLayoutRequest
+	5,  // 18: tallymq.v1.Broker.Cancel:input_type -> tallymq.v1.CancelRequest
+	7,  // 19: tallymq.v1.Broker.Prepare:input_type -> tallymq.v1.PrepareTransactionRequest
+	9,  // 20: tallymq.v1.Broker.Commit:input_type -> tallymq.v1.EndTransactionRequest
+	9,  // 21: tallymq.v1.Broker.Rollback:input_type -> tallymq.v1.EndTransactionRequest
+	11, // 22: tallymq.v1.Broker.PrepareBatch:input_type -> tallymq.v1.PrepareBatchRequest
+	14, // 23: tallymq.v1.Broker.CommitBatch:input_type -> tallymq.v1.EndBatchRequest
+	14, // 24: tallymq.v1.Broker.RollbackBatch:input_type -> tallymq.v1.EndBatchRequest
+	18, // 25: tallymq.v1.Broker.Checks:input_type -> tallymq.v1.ChecksRequest
+	21, // 26: tallymq.v1.Broker.Receive:input_type -> tallymq.v1.ReceiveRequest
+	24, // 27: tallymq.v1.Broker.Read:input_type -> tallymq.v1.BroadcastRequest
+	26, // 28: tallymq.v1.Broker.Ack:input_type -> tallymq.v1.AckRequest
+	27, // 29: tallymq.v1.Broker.Nack:input_type -> tallymq.v1.NackRequest
+	28, // 30: tallymq.v1.Broker.Release:input_type -> tallymq.v1.ReleaseLeaseRequest
+	29, // 31: tallymq.v1.Broker.Extend:input_type -> tallymq.v1.ExtendLeaseRequest
+	4,  // 32: tallymq.v1.Broker.Send:output_type -> tallymq.v1.SendReply
+	2,  // 33: tallymq.v1.Broker.GetLayout:output_type -> tallymq.v1.GetLayoutReply
+	6,  // 34: tallymq.v1.Broker.Cancel:output_type -> tallymq.v1.CancelReply
+	8,  // 35: tallymq.v1.Broker.Prepare:output_type -> tallymq.v1.PrepareTransactionReply
+	10, // 36: tallymq.v1.Broker.Commit:output_type -> tallymq.v1.EndTransactionReply
+	10, // 37: tallymq.v1.Broker.Rollback:output_type -> tallymq.v1.EndTransactionReply
+	12, // 38: tallymq.v1.Broker.PrepareBatch:output_type -> tallymq.v1.PrepareBatchReply
+	15, // 39: tallymq.v1.Broker.CommitBatch:output_type -> tallymq.v1.EndBatchReply
+	15, // 40: tallymq.v1.Broker.RollbackBatch:output_type -> tallymq.v1.EndBatchReply
+	19, // 41: tallymq.v1.Broker.Checks:output_type -> tallymq.v1.TransactionCheck
+	22, // 42: tallymq.v1.Broker.Receive:output_type -> tallymq.v1.ReceiveReply
+	25, // 43: tallymq.v1.Broker.Read:output_type -> tallymq.v1.BroadcastReply
+	30, // 44: tallymq.v1.Broker.Ack:output_type -> tallymq.v1.SettleReply
+	30, // 45: tallymq.v1.Broker.Nack:output_type -> tallymq.v1.SettleReply
+	30, // 46: tallymq.v1.Broker.Release:output_type -> tallymq.v1.SettleReply
+	30, // 47: tallymq.v1.Broker.Extend:output_type -> tallymq.v1.SettleReply
+	32, // [32:48] is the sub-list for method output_type
+	16, // [16:32] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_broker_proto_init() }
@@ -2060,13 +2552,21 @@ func file_tallymq_proto_broker_proto_init() {
 	if File_tallymq_proto_broker_proto != nil {
 		return
 	}
+	file_tallymq_proto_broker_proto_msgTypes[13].OneofWrappers = []any{
+		(*PrepareResult_Reply)(nil),
+		(*PrepareResult_Error)(nil),
+	}
+	file_tallymq_proto_broker_proto_msgTypes[16].OneofWrappers = []any{
+		(*EndResult_Reply)(nil),
+		(*EndResult_Error)(nil),
+	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_broker_proto_rawDesc), len(file_tallymq_proto_broker_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -22,19 +22,22 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	Broker_Send_FullMethodName      = "/tallymq.v1.Broker/Send"
-	Broker_GetLayout_FullMethodName = "/tallymq.v1.Broker/GetLayout"
-	Broker_Cancel_FullMethodName    = "/tallymq.v1.Broker/Cancel"
-	Broker_Prepare_FullMethodName   = "/tallymq.v1.Broker/Prepare"
-	Broker_Commit_FullMethodName    = "/tallymq.v1.Broker/Commit"
-	Broker_Rollback_FullMethodName  = "/tallymq.v1.Broker/Rollback"
-	Broker_Checks_FullMethodName    = "/tallymq.v1.Broker/Checks"
-	Broker_Receive_FullMethodName   = "/tallymq.v1.Broker/Receive"
-	Broker_Read_FullMethodName      = "/tallymq.v1.Broker/Read"
-	Broker_Ack_FullMethodName       = "/tallymq.v1.Broker/Ack"
-	Broker_Nack_FullMethodName      = "/tallymq.v1.Broker/Nack"
-	Broker_Release_FullMethodName   = "/tallymq.v1.Broker/Release"
-	Broker_Extend_FullMethodName    = "/tallymq.v1.Broker/Extend"
+	Broker_Send_FullMethodName          = "/tallymq.v1.Broker/Send"
+	Broker_GetLayout_FullMethodName     = "/tallymq.v1.Broker/GetLayout"
+	Broker_Cancel_FullMethodName        = "/tallymq.v1.Broker/Cancel"
+	Broker_Prepare_FullMethodName       = "/tallymq.v1.Broker/Prepare"
+	Broker_Commit_FullMethodName        = "/tallymq.v1.Broker/Commit"
+	Broker_Rollback_FullMethodName      = "/tallymq.v1.Broker/Rollback"
+	Broker_PrepareBatch_FullMethodName  = "/tallymq.v1.Broker/PrepareBatch"
+	Broker_CommitBatch_FullMethodName   = "/tallymq.v1.Broker/CommitBatch"
+	Broker_RollbackBatch_FullMethodName = "/tallymq.v1.Broker/RollbackBatch"
+	Broker_Checks_FullMethodName        = "/tallymq.v1.Broker/Checks"
+	Broker_Receive_FullMethodName       = "/tallymq.v1.Broker/Receive"
+	Broker_Read_FullMethodName          = "/tallymq.v1.Broker/Read"
+	Broker_Ack_FullMethodName           = "/tallymq.v1.Broker/Ack"
+	Broker_Nack_FullMethodName          = "/tallymq.v1.Broker/Nack"
+	Broker_Release_FullMethodName       = "/tallymq.v1.Broker/Release"
+	Broker_Extend_FullMethodName        = "/tallymq.v1.Broker/Extend"
 )
 
 // BrokerClient is the client API for Broker service.
@@ -52,6 +55,11 @@ type BrokerClient interface {
 	// Commit and Rollback decide a transaction, and also answer a check. The first decision is final; a repeat succeeds.
 	Commit(ctx context.Context, in *EndTransactionRequest, opts ...grpc.CallOption) (*EndTransactionReply, error)
 	Rollback(ctx context.Context, in *EndTransactionRequest, opts ...grpc.CallOption) (*EndTransactionReply, error)
+	// These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
+	// transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+	PrepareBatch(ctx context.Context, in *PrepareBatchRequest, opts ...grpc.CallOption) (*PrepareBatchReply, error)
+	CommitBatch(ctx context.Context, in *EndBatchRequest, opts ...grpc.CallOption) (*EndBatchReply, error)
+	RollbackBatch(ctx context.Context, in *EndBatchRequest, opts ...grpc.CallOption) (*EndBatchReply, error)
 	// Streams the group's undecided transactions, again and again with backoff, until each is decided.
 	Checks(ctx context.Context, in *ChecksRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[TransactionCheck], error)
 	// Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again.
@@ -130,6 +138,36 @@ func (c *brokerClient) Rollback(ctx context.Context, in *EndTransactionRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(EndTransactionReply)
 	err := c.cc.Invoke(ctx, Broker_Rollback_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *brokerClient) PrepareBatch(ctx context.Context, in *PrepareBatchRequest, opts ...grpc.CallOption) (*PrepareBatchReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PrepareBatchReply)
+	err := c.cc.Invoke(ctx, Broker_PrepareBatch_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *brokerClient) CommitBatch(ctx context.Context, in *EndBatchRequest, opts ...grpc.CallOption) (*EndBatchReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EndBatchReply)
+	err := c.cc.Invoke(ctx, Broker_CommitBatch_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *brokerClient) RollbackBatch(ctx context.Context, in *EndBatchRequest, opts ...grpc.CallOption) (*EndBatchReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(EndBatchReply)
+	err := c.cc.Invoke(ctx, Broker_RollbackBatch_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -230,6 +268,11 @@ type BrokerServer interface {
 	// Commit and Rollback decide a transaction, and also answer a check. The first decision is final; a repeat succeeds.
 	Commit(context.Context, *EndTransactionRequest) (*EndTransactionReply, error)
 	Rollback(context.Context, *EndTransactionRequest) (*EndTransactionReply, error)
+	// These do the same for 1 to 128 independent transactions, at less cost. A request has at most 1 MiB. Each
+	// transaction gets its own result. A server before 0.7.0 answers UNIMPLEMENTED.
+	PrepareBatch(context.Context, *PrepareBatchRequest) (*PrepareBatchReply, error)
+	CommitBatch(context.Context, *EndBatchRequest) (*EndBatchReply, error)
+	RollbackBatch(context.Context, *EndBatchRequest) (*EndBatchReply, error)
 	// Streams the group's undecided transactions, again and again with backoff, until each is decided.
 	Checks(*ChecksRequest, grpc.ServerStreamingServer[TransactionCheck]) error
 	// Leases messages, waiting up to wait_ms for the first. A message that is not acknowledged is delivered again.
@@ -271,6 +314,15 @@ func (UnimplementedBrokerServer) Commit(context.Context, *EndTransactionRequest)
 }
 func (UnimplementedBrokerServer) Rollback(context.Context, *EndTransactionRequest) (*EndTransactionReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Rollback not implemented")
+}
+func (UnimplementedBrokerServer) PrepareBatch(context.Context, *PrepareBatchRequest) (*PrepareBatchReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method PrepareBatch not implemented")
+}
+func (UnimplementedBrokerServer) CommitBatch(context.Context, *EndBatchRequest) (*EndBatchReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method CommitBatch not implemented")
+}
+func (UnimplementedBrokerServer) RollbackBatch(context.Context, *EndBatchRequest) (*EndBatchReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method RollbackBatch not implemented")
 }
 func (UnimplementedBrokerServer) Checks(*ChecksRequest, grpc.ServerStreamingServer[TransactionCheck]) error {
 	return status.Error(codes.Unimplemented, "method Checks not implemented")
@@ -418,6 +470,60 @@ func _Broker_Rollback_Handler(srv interface{}, ctx context.Context, dec func(int
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(BrokerServer).Rollback(ctx, req.(*EndTransactionRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Broker_PrepareBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PrepareBatchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrokerServer).PrepareBatch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Broker_PrepareBatch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrokerServer).PrepareBatch(ctx, req.(*PrepareBatchRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Broker_CommitBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EndBatchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrokerServer).CommitBatch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Broker_CommitBatch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrokerServer).CommitBatch(ctx, req.(*EndBatchRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Broker_RollbackBatch_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(EndBatchRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(BrokerServer).RollbackBatch(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Broker_RollbackBatch_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(BrokerServer).RollbackBatch(ctx, req.(*EndBatchRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -571,6 +677,18 @@ var Broker_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Rollback",
 			Handler:    _Broker_Rollback_Handler,
+		},
+		{
+			MethodName: "PrepareBatch",
+			Handler:    _Broker_PrepareBatch_Handler,
+		},
+		{
+			MethodName: "CommitBatch",
+			Handler:    _Broker_CommitBatch_Handler,
+		},
+		{
+			MethodName: "RollbackBatch",
+			Handler:    _Broker_RollbackBatch_Handler,
 		},
 		{
 			MethodName: "Receive",

@@ -122,18 +122,25 @@ class SimpleBroker:
         request_id: str = "",
         check_after_ms: int = 0,
         database: str = "",
+        in_batch: bool = False,
     ) -> Prepared:
         """Store 1 to 1,000 messages over any topics as one transaction.
 
         A retry with the same `request_id` returns the same transaction. Its checks repeat the id `database`.
+        The calls that `run_batch` makes set `in_batch`, and then share frames. So do `commit` and `rollback`.
         """
+        if in_batch and not request_id:
+            # A batch does not wait for a slow shard, so the caller must be able to retry.
+            raise Refused(Error.MISSING_FIELD, "request_id")
         check_name(producer_group, "producer_group")
         check_range(check_after_ms, CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX, "check_after_ms", zero=True)
         if database:
             check_database(database)
             messages = [replace(each, database=database) for each in messages]
         with hints():
-            prepared = await self._producer.prepare(principal, producer_group, messages, request_id, check_after_ms)
+            prepared = await self._producer.prepare(
+                principal, producer_group, messages, request_id, check_after_ms, in_batch=in_batch
+            )
         return replace(prepared, database=database)
 
     async def prepare_reserved(
@@ -160,15 +167,15 @@ class SimpleBroker:
         """Return the producer group that a transaction id names."""
         return self._tokens.transaction(transaction_id)[0]
 
-    async def commit(self, principal: Principal, transaction_id: str) -> None:
+    async def commit(self, principal: Principal, transaction_id: str, *, in_batch: bool = False) -> None:
         """Make a transaction's messages visible. A repeat succeeds."""
         with hints():
-            await self._producer.decide(principal, transaction_id, commit=True)
+            await self._producer.decide(principal, transaction_id, commit=True, in_batch=in_batch)
 
-    async def rollback(self, principal: Principal, transaction_id: str) -> None:
+    async def rollback(self, principal: Principal, transaction_id: str, *, in_batch: bool = False) -> None:
         """Discard a transaction's messages. A repeat succeeds."""
         with hints():
-            await self._producer.decide(principal, transaction_id, commit=False)
+            await self._producer.decide(principal, transaction_id, commit=False, in_batch=in_batch)
 
     def checks(
         self, principal: Principal, producer_group: str, *, client: str = ""

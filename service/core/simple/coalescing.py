@@ -24,23 +24,27 @@ _Result = TypeVar("_Result")
 
 @dataclass
 class _Batch(Generic[_Item, _Result]):
-    timer: asyncio.TimerHandle
+    timer: asyncio.Handle
     calls: dict[asyncio.Future[tuple[_Result, int]], tuple[_Item, float]] = field(default_factory=dict)
     """Each caller's item and deadline in loop time, by the future of its result."""
     task: asyncio.Task[None] | None = None
 
 
 class Coalescer(Generic[_Key, _Item, _Result]):
-    """Passes the items of concurrent calls with the same key to one call of `run`."""
+    """Passes the items of concurrent calls with the same key to one call of `run`.
 
-    def __init__(self, run: Callable[[_Key, list[_Item]], Awaitable[_Result]]) -> None:
+    With `per_iteration`, a batch has the calls of one iteration of the event loop, and waits for no other batch.
+    """
+
+    def __init__(self, run: Callable[[_Key, list[_Item]], Awaitable[_Result]], *, per_iteration: bool = False) -> None:
         self._run = run
+        self._per_iteration = per_iteration
         self._in_flight: dict[_Key, int] = {}
         self._waiting: dict[_Key, _Batch[_Item, _Result]] = {}
 
     async def submit(self, key: _Key, item: _Item) -> tuple[_Result, int]:
         """Return the result of the batch with this item, and the item's position in it. Raises what `run` raises."""
-        if key not in self._in_flight:
+        if key not in self._in_flight and not self._per_iteration:
             self._in_flight[key] = 1
             try:
                 return await self._run(key, [item]), 0
@@ -49,7 +53,11 @@ class Coalescer(Generic[_Key, _Item, _Result]):
         loop = asyncio.get_running_loop()
         batch = self._waiting.get(key)
         if batch is None:
-            batch = self._waiting[key] = _Batch(loop.call_later(LINGER_S, self._start, key))
+            if self._per_iteration:
+                timer = loop.call_soon(self._start, key)
+            else:
+                timer = loop.call_later(LINGER_S, self._start, key)
+            batch = self._waiting[key] = _Batch(timer)
         result, left_s = loop.create_future(), time_left_s()
         batch.calls[result] = item, loop.time() + (RETRYING_S_DEFAULT if left_s is None else left_s)
         if len(batch.calls) == BATCH_CALLS_MAX:
@@ -67,7 +75,7 @@ class Coalescer(Generic[_Key, _Item, _Result]):
         batch = self._waiting.pop(key)
         batch.timer.cancel()
         if batch.calls:
-            self._in_flight[key] += 1
+            self._in_flight[key] = self._in_flight.get(key, 0) + 1
             batch.task = asyncio.create_task(self._serve(key, batch))
             batch.task.add_done_callback(lambda _: self._ended(key))
 

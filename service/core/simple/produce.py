@@ -2,12 +2,13 @@
 
 Concurrent calls share a frame if each has one small message for the same queue and no request id. Each record of such a
 frame has its own message id and is its own transaction. Concurrent decisions for a shard share a command.
-`send_one` and `prepare_reserved` share frames although they have request ids.
+`send_one`, `prepare_reserved` and the transactions of a batch share frames although they have request ids.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from random import Random
 from typing import Any, NamedTuple, TypeVar
 
@@ -28,7 +29,8 @@ from tallymq.service.core.simple.errors import not_definite, outcomes, without_f
 from tallymq.service.core.simple.layouts import layouts_in_force, layouts_of, leaderless_shards
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Sent
 from tallymq.service.core.simple.placement import Part, place, place_repeatably
-from tallymq.service.core.simple.records import encode_many_records, encode_records, message_id
+from tallymq.service.core.simple.records import encode_many_records, encode_records, joined, message_id
+from tallymq.service.core.simple.shared_frames import FrameKey, SharedFrames, Single
 from tallymq.service.core.simple.tokens import Tokens
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.outcomes import HalfBatchStored, StoredBatch
@@ -58,11 +60,6 @@ class _Target(NamedTuple):
     producer: str = ""
     """The name of the producer, in a reserved group."""
 
-    def joined(self, batches: list[EncodedBatch]) -> list[EncodedBatch]:
-        """Return the one batch with the records of all these. Encoded batches can be concatenated."""
-        records, lengths = b"".join([each.records for each in batches]), [each.record_lengths[0] for each in batches]
-        return [EncodedBatch(self.topic, records, lengths, self.queue, self.queue_count)]
-
 
 class _Verdict(NamedTuple):
     """What the decisions that share a command have in common."""
@@ -85,6 +82,8 @@ class Producer:
         self._prepares = Coalescer(self._prepare_shared)
         self._requests = Coalescer(self._store_requests)
         self._decisions = Coalescer(self._decide_shared)
+        self._batched_decisions = Coalescer(self._decide_shared, per_iteration=True)
+        self._shared_frames = SharedFrames(forwarding, self._deadlines, tokens)
 
     async def send(self, principal: Principal, messages: Sequence[Message], request_id: str) -> Sent:
         """Publish the messages. Raises Refused."""
@@ -118,16 +117,29 @@ class Producer:
         return await self._store(principal, "", messages, "", store, queue)
 
     async def prepare(
-        self, principal: Principal, group: str, messages: Sequence[Message], request_id: str, check_after_ms: int
+        self,
+        principal: Principal,
+        group: str,
+        messages: Sequence[Message],
+        request_id: str,
+        check_after_ms: int,
+        *,
+        in_batch: bool,
     ) -> Prepared:
         """Prepare the messages as one transaction. Raises Refused."""
 
         async def store(parts: list[Part], request: Request | None, attempt: int) -> Prepared:
+            alone = partial(
+                self._prepare, principal, group, parts, request, check_after_ms, INQUIRY_AFTER_MS << attempt
+            )
+            if request is not None and len(messages) == 1:
+                (only,) = parts[0].batches
+                key = FrameKey(principal, group, check_after_ms, parts[0].shard, only.topic, only.queue_count)
+                may_share = in_batch and _shareable(parts, None) is not None
+                return await self._prepare_single(key, Single(only, request), alone, may_share=may_share)
             batch = _shareable(parts, request)
             if batch is None:
-                return await self._prepare(
-                    principal, group, parts, request, check_after_ms, INQUIRY_AFTER_MS << attempt
-                )
+                return await alone()
             target = _Target(principal, batch.topic, batch.queue, batch.queue_count, group, check_after_ms)
             accepted, position = await self._prepares.submit(target, batch)
             own = message_id(accepted.identity.instance, accepted.identity.sequence, position)
@@ -136,6 +148,19 @@ class Producer:
             )
 
         return await self._store(principal, group, messages, request_id, store)
+
+    async def _prepare_single(
+        self, key: FrameKey, single: Single, alone: Callable[[], Awaitable[Prepared]], *, may_share: bool
+    ) -> Prepared:
+        """Prepare one message once, whether an earlier attempt has stored it alone or in a shared frame."""
+        if may_share and (prepared := await self._shared_frames.prepare(key, single)):
+            return prepared
+        try:
+            return await alone()
+        except Refused as error:
+            if error.name != Error.REQUEST_ID_REUSED:
+                raise
+        return await self._shared_frames.repeat(key, single)
 
     async def send_one(self, principal: Principal, message: Message, request_id: str) -> str:
         """Publish a message once, and return its id. Raises Refused."""
@@ -185,7 +210,7 @@ class Producer:
 
     async def _store_requests(self, target: _Target, calls: list[tuple[EncodedBatch, Request]]) -> Accepted[Any] | None:
         """Return None if there are several and one is a retry. Nothing is stored then, and each must be sent alone."""
-        batches = target.joined([batch for batch, _ in calls]) if len(calls) > 1 else [calls[0][0]]
+        batches = [joined([batch for batch, _ in calls])] if len(calls) > 1 else [calls[0][0]]
         requests, identity = [request for _, request in calls], self._deadlines.new_identity(target.topic)
         try:
             if not target.group:
@@ -205,10 +230,11 @@ class Producer:
                 raise
             return None
 
-    async def decide(self, principal: Principal, transaction_id: str, *, commit: bool) -> None:
+    async def decide(self, principal: Principal, transaction_id: str, *, commit: bool, in_batch: bool = False) -> None:
         """Commit or roll back a transaction. Raises Refused."""
         group, handle = self._tokens.transaction(transaction_id)
-        is_done, _ = await self._decisions.submit(_Verdict(principal, group, handle.shard, commit), handle)
+        decisions = self._batched_decisions if in_batch else self._decisions
+        is_done, _ = await decisions.submit(_Verdict(principal, group, handle.shard, commit), handle)
         if not is_done:
             await self._forwarding.decide(principal, group, [handle], commit=commit)
 
@@ -223,12 +249,12 @@ class Producer:
         return True
 
     async def _publish_shared(self, target: _Target, batches: list[EncodedBatch]) -> Accepted[StoredBatch]:
-        frame = Frame(target.joined(batches), identity=self._deadlines.new_identity(target.topic))
+        frame = Frame([joined(batches)], identity=self._deadlines.new_identity(target.topic))
         return await self._forwarding.publish(target.principal, frame)
 
     async def _prepare_shared(self, target: _Target, batches: list[EncodedBatch]) -> Accepted[HalfBatchStored]:
         identity = self._deadlines.new_identity(target.topic)
-        frame = HalfFrame(target.joined(batches), target.group, identity, check_after_ms=target.check_after_ms)
+        frame = HalfFrame([joined(batches)], target.group, identity, check_after_ms=target.check_after_ms)
         return await self._forwarding.prepare(target.principal, frame)
 
     async def _store(

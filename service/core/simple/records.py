@@ -12,7 +12,7 @@ from msgspec.structs import asdict
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, check_record, encoded_size
 from tallymq.proto.broker_logic.errors import Error, Refused
-from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.model import Delivered, EncodedBatch
 from tallymq.proto.broker_logic.validation import RECORDS_MAX, check_items, check_name
 from tallymq.proto.derived_ids import REPEATED, cause_text, derivation_of, derived_hash
 from tallymq.proto.headers import DERIVED_HEADER, RESERVED_HEADERS, derived_id, first_copy_time_ms, inbox_id, outbox_id
@@ -63,6 +63,14 @@ async def encode_many_records(messages: Sequence[Message], now_ms: int) -> list[
         records.append(_encode_nth(message, number, now_ms))
         await slices.pause()
     return _within_frame(records)
+
+
+def joined(batches: Sequence[EncodedBatch]) -> EncodedBatch:
+    """Concatenate batches for the same queue, each with one record and no delivery time."""
+    first = batches[0]
+    records = b"".join([each.records for each in batches])
+    lengths = [each.record_lengths[0] for each in batches]
+    return EncodedBatch(first.topic, records, lengths, first.queue, first.queue_count)
 
 
 def _check_distinct_ids(messages: Sequence[Message]) -> None:

@@ -117,7 +117,7 @@ class TransactionReader:
         return TransactionCheck(
             transaction_id=self._tokens.transaction_id(self._group, handle),
             id=message_id(check.instance, check.sequence, check.first_position + bit),
-            request_id=half.request_id,
+            request_id=half.record_request_ids[bit] if half.record_request_ids else half.request_id,
             messages=messages,
             truncated=truncated,
             prepare_time_ms=check.prepared_time_ms,

@@ -29,6 +29,8 @@ class Half(Struct, frozen=True):
     request_id: str = ""
     others: tuple[Participant, ...] = ()
     """The other half batches of a coordinator's transaction."""
+    record_request_ids: tuple[str, ...] = ()
+    """Instead of `request_id`, if each record has its own."""
 
 
 def read_halves(
@@ -51,6 +53,14 @@ def read_halves(
             half = replace(half, records=bytes(read_if_kept(shard, info.reference)))
             if info.role is Role.COORDINATOR:
                 request_id, others = cross_shard.transaction_of(shard.view, shard.number, info)
-                half = replace(half, request_id=request_id, others=others)
+                half = replace(half, request_id=_as_given(request_id), others=others)
+            else:
+                request_ids = cross_shard.record_request_ids(shard.view, info)
+                half = replace(half, record_request_ids=tuple(map(_as_given, request_ids)))
         found.append(half)
     return found
+
+
+def _as_given(request_id: str) -> str:
+    """Return a stored request id without the user's id, which `Messaging` puts before it."""
+    return request_id.rpartition("\0")[2]

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Any
 
 from msgspec.structs import asdict
 
@@ -12,6 +14,7 @@ from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.simple.batches import TRANSACTIONS_MAX, run_batch
 from tallymq.service.core.simple.layouts import topic_of_layout
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, TransactionCheck, fields_of
 from tallymq.service.core.transactions.sessions import unless_stalled
@@ -19,6 +22,7 @@ from tallymq.service.fronts.grpc.calls import Calls, GenericHandler, Writer, rea
 from tallymq.service.fronts.grpc.fields import READ_REQUEST_BYTES_MAX, RECEIVE_BYTES_MAX, WAITING_REQUEST_BYTES_MAX
 from tallymq.service.fronts.grpc.intake import Context
 from tallymq.service.fronts.grpc.server import GrpcService
+from tallymq.service.fronts.grpc.status import STATUS
 
 SERVICE = "tallymq.v1.Broker"
 _HEARTBEAT = broker_pb2.TransactionCheck(heartbeat=True)
@@ -47,6 +51,9 @@ class _Handlers:
         calls.unary("Prepare", broker_pb2.PrepareTransactionRequest, self.prepare, bytes_max=RECEIVE_BYTES_MAX)
         calls.unary("Commit", broker_pb2.EndTransactionRequest, self.commit)
         calls.unary("Rollback", broker_pb2.EndTransactionRequest, self.rollback)
+        calls.unary("PrepareBatch", broker_pb2.PrepareBatchRequest, self.prepare_batch)
+        calls.unary("CommitBatch", broker_pb2.EndBatchRequest, self.commit_batch)
+        calls.unary("RollbackBatch", broker_pb2.EndBatchRequest, self.rollback_batch)
         # On the wire, a server stream is a bidirectional one whose client sends one message.
         calls.stream("Checks", self.checks)
         calls.unary("Receive", broker_pb2.ReceiveRequest, self.receive, bytes_max=WAITING_REQUEST_BYTES_MAX)
@@ -68,7 +75,7 @@ class _Handlers:
         return broker_pb2.CancelReply(already_cancelled=await self._simple.cancel(principal, request.message_id))
 
     async def prepare(
-        self, request: broker_pb2.PrepareTransactionRequest, principal: Principal
+        self, request: broker_pb2.PrepareTransactionRequest, principal: Principal, *, in_batch: bool = False
     ) -> broker_pb2.PrepareTransactionReply:
         prepared = await self._simple.prepare(
             principal,
@@ -77,20 +84,53 @@ class _Handlers:
             request_id=request.request_id,
             check_after_ms=request.check_after_ms,
             database=request.database,
+            in_batch=in_batch,
         )
         return broker_pb2.PrepareTransactionReply(**asdict(prepared))
 
     async def commit(
-        self, request: broker_pb2.EndTransactionRequest, principal: Principal
+        self, request: broker_pb2.EndTransactionRequest, principal: Principal, *, in_batch: bool = False
     ) -> broker_pb2.EndTransactionReply:
-        await self._simple.commit(principal, request.transaction_id)
+        await self._simple.commit(principal, request.transaction_id, in_batch=in_batch)
         return broker_pb2.EndTransactionReply()
 
     async def rollback(
-        self, request: broker_pb2.EndTransactionRequest, principal: Principal
+        self, request: broker_pb2.EndTransactionRequest, principal: Principal, *, in_batch: bool = False
     ) -> broker_pb2.EndTransactionReply:
-        await self._simple.rollback(principal, request.transaction_id)
+        await self._simple.rollback(principal, request.transaction_id, in_batch=in_batch)
         return broker_pb2.EndTransactionReply()
+
+    async def prepare_batch(
+        self, request: broker_pb2.PrepareBatchRequest, principal: Principal
+    ) -> broker_pb2.PrepareBatchReply:
+        check_items(len(request.transactions), 1, TRANSACTIONS_MAX, "transactions")
+        check_items(sum([len(each.messages) for each in request.transactions]), 0, MESSAGES_MAX, "messages")
+        prepare = partial(self.prepare, principal=principal, in_batch=True)
+        return broker_pb2.PrepareBatchReply(results=await self._results("Prepare", prepare, request.transactions))
+
+    async def commit_batch(self, request: broker_pb2.EndBatchRequest, principal: Principal) -> broker_pb2.EndBatchReply:
+        commit = partial(self.commit, principal=principal, in_batch=True)
+        return broker_pb2.EndBatchReply(results=await self._results("Commit", commit, request.transactions))
+
+    async def rollback_batch(
+        self, request: broker_pb2.EndBatchRequest, principal: Principal
+    ) -> broker_pb2.EndBatchReply:
+        rollback = partial(self.rollback, principal=principal, in_batch=True)
+        return broker_pb2.EndBatchReply(results=await self._results("Rollback", rollback, request.transactions))
+
+    async def _results(
+        self, method: str, handle: Callable[[Any], Awaitable[object]], requests: Sequence[object]
+    ) -> list[dict[str, object]]:
+        """Return the results of a batch. The metrics also count each of its transactions as a call of `method`."""
+        results: list[dict[str, object]] = []
+        for outcome in await run_batch(handle, requests):
+            if isinstance(outcome, Refused):
+                self._core.metrics.count_call(f"Broker.{method}", outcome.name)
+                results.append({"error": _error_message(outcome)})
+            else:
+                self._core.metrics.count_call(f"Broker.{method}", "OK")
+                results.append({"reply": outcome})
+        return results
 
     async def checks(self, context: Context, principal: Principal) -> None:
         request = await read_first(context, broker_pb2.ChecksRequest)
@@ -176,6 +216,20 @@ def _topic_in_layout(message: broker_pb2.Message) -> str:
         # An older server would accept such a message and ignore its layout, so a retry could be stored twice.
         raise Refused(Error.MALFORMED_REQUEST, "a message with a layout must leave topic empty")
     return topic_of_layout(message.layout)
+
+
+def _error_message(error: Refused) -> broker_pb2.TransactionError:
+    row = error.row
+    return broker_pb2.TransactionError(
+        status=STATUS[row.status].value[0],
+        code=row.code,
+        name=row.name,
+        message=error.message,
+        hint=row.hint,
+        definite=row.definite,
+        retryable=row.retryable,
+        retry_after_ms=error.retry_after_ms,
+    )
 
 
 def _check_message(check: TransactionCheck) -> broker_pb2.TransactionCheck:

@@ -34,7 +34,7 @@ HARMLESS = """
     SyncShardTime EraseDeleted SetZones
     SetAuthMode TransferShard UndrainNode UpdateGroup UpdateTenant UpdateTopic UpdateUserQuotas UpdateWebhook
     ResumeUser SuspendUser UpdateDefaultQuotas
-    DeleteMqttSession DeleteRetainedMessage EnableShipments FenceSource
+    DeleteMqttSession DeleteRetainedMessage EnableShipments FenceSource PrepareBatch CommitBatch RollbackBatch
 """
 """The changes whose repeat has no further effect."""
 

@@ -31,7 +31,10 @@ def over_grpc(channel, rpc, fields, metadata, *, expects_error):
         if method.server_streaming:
             seconds = SECONDS if expects_error else QUIET_S
             return "OK", str(next(channel.unary_stream(*_codec(method))(fields, metadata=metadata, timeout=seconds)))
-        return "OK", str(reply_of(channel, rpc, fields, metadata))
+        reply = reply_of(channel, rpc, fields, metadata)
+        if rpc.startswith("Broker.") and rpc.endswith("Batch"):
+            return reply.results[0].error.name or "OK", str(reply)
+        return "OK", str(reply)
     except grpc.RpcError as error:
         if (
             error.code() is grpc.StatusCode.DEADLINE_EXCEEDED

@@ -111,6 +111,15 @@ def ranges(n):
     return {"consumer_group": n.group, "ranges": [{"topic": n.topic, "lease": 1, "count": 1}]}
 
 
+def prepare_batch(names):
+    fields = {"producer_group": names.producers, "check_after_ms": 3_600_000, "request_id": f"r{next(_NUMBERS)}"}
+    return {"transactions": [messages(names) | fields]}
+
+
+def end_batch(names):
+    return {"transactions": [{"transaction_id": names.transaction}]}
+
+
 def messages(n):
     return {"messages": [{"topic": n.topic, "body": BODY.encode()}]}
 
@@ -161,6 +170,9 @@ MESSAGING = (
     ),
     Row("Broker.Commit", producers("decide"), lambda n: {"transaction_id": n.transaction}),
     Row("Broker.Rollback", producers("decide"), lambda n: {"transaction_id": n.transaction}, "ALREADY_COMMITTED"),
+    Row("Broker.PrepareBatch", PREPARE, prepare_batch),
+    Row("Broker.CommitBatch", producers("decide"), end_batch),
+    Row("Broker.RollbackBatch", producers("decide"), end_batch, "ALREADY_COMMITTED"),
     Row("Broker.Checks", producers("decide"), lambda n: {"producer_group": n.producers}),
     Row("Broker.Receive", CONSUME, lambda n: {"consumer_group": n.group, "topic": n.topic}),
     Row("Broker.Read", topic("consume"), lambda n: {"topic": n.topic, "start_at_earliest": True}),
