@@ -97,12 +97,12 @@ def test_the_tutorial_runs_as_pasted(cluster, tmp_path):
     send, dead_letters, crash = terminal.blocks("sh")
     terminal.run(send)
     with terminal.running("python bank_b.py") as receiver:
-        assert receiver.stdout.readline() == "bob has 1100\n"
+        assert receiver.stdout.readline() == "hanmeimei has 1100\n"
         wait_for("the dead letter", lambda: "no such account" in terminal.run(dead_letters))
         with ThreadPoolExecutor(3) as threads:
             list(threads.map(terminal.run, [send.splitlines()[0]] * 3))
         wait_for("three more credits", lambda: balance(tmp_path / "b.db") >= 1400)
-    # Carol's 100 wait in her dead letter.
+    # The 100 for the missing account wait in their dead letter.
     assert (balance(tmp_path / "a.db"), balance(tmp_path / "b.db")) == (500, 1400)
     assert "transfers" in terminal.run(crash)
     with terminal.running("python bank_a.py wait"):

@@ -95,7 +95,8 @@ def create_app(url: str = URL, database: str = DATABASE, timeout_s: float = 10) 
         sessions = async_sessionmaker(engine)
         try:
             await create_tables(engine)
-            async with AsyncTally(url, service="shop", database=sessions, timeout_s=timeout_s) as tally:
+            tally = AsyncTally(url, service="shop", database=sessions, guard="connection", timeout_s=timeout_s)
+            async with tally:
                 tally.bind(sessions)
                 await tally.migrate()
                 tally.declare_topic("orders")

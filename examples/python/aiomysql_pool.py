@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 
-from tallymq import AsyncTally, Message, Retry
+from tallymq import AsyncTally, Message, Reject, Retry
 
 
 async def transfer(tally: AsyncTally, pool: Any, amount: int) -> None:
@@ -21,6 +21,8 @@ async def credit(message: Message, db: Any) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
     async with db.cursor() as cursor:
         await cursor.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
+        if cursor.rowcount == 0 and amount != 0:  # MySQL counts only the rows that changed.
+            raise Reject("no such account")
 
 
 async def main(url: str, database: str) -> None:
@@ -28,7 +30,7 @@ async def main(url: str, database: str) -> None:
     parts = urlsplit(database)
     place = {"host": parts.hostname, "port": parts.port or 3306, "user": parts.username}
     async with aiomysql.create_pool(db=parts.path.removeprefix("/"), **place) as pool:
-        async with AsyncTally(url, service="bank", database=pool) as tally:
+        async with AsyncTally(url, service="bank", database=pool, guard="connection") as tally:
             await tally.migrate()
             tally.declare_topic("transfers", order="key")
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
-from tallymq import AsyncTally, Message, Retry
+from tallymq import AsyncTally, Message, Reject, Retry
 
 
 async def transfer(tally: AsyncTally, pool: Any, amount: int) -> None:
@@ -17,7 +17,9 @@ async def transfer(tally: AsyncTally, pool: Any, amount: int) -> None:
 
 async def credit(message: Message, db: Any) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
-    await db.execute("UPDATE account SET balance = balance + $1 WHERE id = $2", amount, to)
+    status = await db.execute("UPDATE account SET balance = balance + $1 WHERE id = $2", amount, to)
+    if status == "UPDATE 0":
+        raise Reject("no such account")
 
 
 async def main(url: str, database: str) -> None:

@@ -5,7 +5,7 @@ import sqlite3
 import sys
 import threading
 
-from tallymq import Message, Tally
+from tallymq import Message, Reject, Tally
 
 
 def main(url: str, database: str) -> None:
@@ -17,7 +17,9 @@ def main(url: str, database: str) -> None:
 
         @tally.consumer("transfers", ordered="key", group_commit=100)
         def credit(message: Message, db: sqlite3.Connection) -> None:
-            db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (message.json(), message.key))
+            cursor = db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (message.json(), message.key))
+            if cursor.rowcount == 0:
+                raise Reject("no such account")
             seen.add(message.id)
             if len(seen) == 10:
                 done.set()

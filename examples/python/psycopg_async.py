@@ -7,7 +7,7 @@ from typing import Any
 import psycopg
 from psycopg_pool import AsyncConnectionPool
 
-from tallymq import AsyncTally, Message, Retry
+from tallymq import AsyncTally, Message, Reject, Retry
 
 Connection = psycopg.AsyncConnection[Any]
 
@@ -20,7 +20,9 @@ async def transfer(tally: AsyncTally, pool: AsyncConnectionPool[Connection], amo
 
 async def credit(message: Message, db: Connection) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
-    await db.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
+    cursor = await db.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
+    if cursor.rowcount == 0:
+        raise Reject("no such account")
 
 
 async def main(url: str, database: str) -> None:

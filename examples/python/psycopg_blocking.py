@@ -6,7 +6,7 @@ from typing import Any
 
 import psycopg
 
-from tallymq import Message, Retry, Tally
+from tallymq import Message, Reject, Retry, Tally
 
 Connection = psycopg.Connection[Any]
 
@@ -19,7 +19,9 @@ def transfer(tally: Tally, connection: Connection, amount: int) -> None:
 
 def credit(message: Message, db: Connection) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
-    db.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
+    cursor = db.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
+    if cursor.rowcount == 0:
+        raise Reject("no such account")
 
 
 def main(url: str, database: str) -> None:

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import pymysql
 
-from tallymq import Message, Retry, Tally
+from tallymq import Message, Reject, Retry, Tally
 
 Connection: TypeAlias = "pymysql.Connection[Any]"
 
@@ -23,6 +23,8 @@ def credit(message: Message, db: Connection) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
     with db.cursor() as cursor:
         cursor.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
+        if cursor.rowcount == 0 and amount != 0:  # MySQL counts only the rows that changed.
+            raise Reject("no such account")
 
 
 def connect(database: str) -> Connection:
@@ -34,7 +36,7 @@ def connect(database: str) -> Connection:
 
 def main(url: str, database: str) -> None:
     done = threading.Event()
-    with Tally(url, service="bank", database=database, circuit_breaker=True) as tally:
+    with Tally(url, service="bank", database=database, guard="connection", circuit_breaker=True) as tally:
         tally.migrate()
         tally.declare_topic("transfers", order="key")
 

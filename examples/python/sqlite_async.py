@@ -5,7 +5,7 @@ import sys
 
 import aiosqlite
 
-from tallymq import AsyncTally, Message, Retry
+from tallymq import AsyncTally, Message, Reject, Retry
 
 
 async def transfer(tally: AsyncTally, connection: aiosqlite.Connection, amount: int) -> None:
@@ -16,7 +16,9 @@ async def transfer(tally: AsyncTally, connection: aiosqlite.Connection, amount: 
 
 async def credit(message: Message, db: aiosqlite.Connection) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
-    await db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (amount, to))
+    cursor = await db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (amount, to))
+    if cursor.rowcount == 0:
+        raise Reject("no such account")
 
 
 async def main(url: str, database: str) -> None:

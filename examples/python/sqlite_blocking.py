@@ -5,7 +5,7 @@ import sys
 import threading
 from contextlib import closing
 
-from tallymq import Message, Retry, Tally
+from tallymq import Message, Reject, Retry, Tally
 
 
 def transfer(tally: Tally, connection: sqlite3.Connection, amount: int) -> None:
@@ -16,7 +16,9 @@ def transfer(tally: Tally, connection: sqlite3.Connection, amount: int) -> None:
 
 def credit(message: Message, db: sqlite3.Connection) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
-    db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (amount, to))
+    cursor = db.execute("UPDATE account SET balance = balance + ? WHERE id = ?", (amount, to))
+    if cursor.rowcount == 0:
+        raise Reject("no such account")
 
 
 def main(url: str, database: str) -> None:

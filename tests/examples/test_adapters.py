@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 import tallymq
+from tallymq.memory import Broker
 from tests.support.nodes import Cluster
 from tests.support.sdk import adapters
 from tests.support.sdk.adapters import Bank
@@ -151,6 +152,36 @@ def test_several_callers_at_once_create_and_lose_no_money(
             copy.result()
     found = dict(bank.ask("SELECT id, balance FROM account"))
     assert found == {"lilei": 1_000 - 100 * total, "hanmeimei": 1_000 + 100 * total}
+
+
+@pytest.mark.parametrize(
+    ("name", "driver"),
+    [
+        case(name, driver)
+        for name, driver in DRIVERS.items()
+        if not name.startswith(("batches", "outbox", "sqlalchemy"))
+    ],
+)
+@pytest.mark.sample(1)
+def test_a_credit_to_a_missing_account_becomes_a_dead_letter(
+    request: pytest.FixtureRequest, tmp_path: Path, name: str, driver: str
+) -> None:
+    bank = bank_of(request, driver, tmp_path / "bank.db")
+    main = runpy.run_path(str(EXAMPLES / "python" / f"{name}.py"))["main"]
+
+    def pay_nobody(*_arguments: object) -> None:
+        with tallymq.Tally(broker.url) as sender:
+            sender.publish("transfers", {"to": "nobody", "amount": 100}, key="nobody")
+        wait_for("the dead letter", lambda: broker.dead_letters("transfers", "bank"))
+        raise Finished
+
+    is_async = inspect.iscoroutinefunction(main)
+    main.__globals__["transfer"] = partial(asyncio.to_thread, pay_nobody) if is_async else pay_nobody
+    with Broker() as broker:
+        with pytest.raises(Finished):
+            asyncio.run(main(broker.url, bank.url("")))
+        (letter,) = broker.dead_letters("transfers", "bank")
+        assert "no such account" in letter.reason
 
 
 def test_every_example_is_run() -> None:
