@@ -44,7 +44,8 @@ OTHER_REASONS = {
 
 
 def test_each_scenario_names_a_rule_and_each_rule_has_a_scenario():
-    titles = {"rules-for-every-client", "sending", "receiving", "the-process"}
+    titles = {"other-languages", "writing-a-client", "sending", "answering-checks", "receiving"}
+    titles |= {"early-ends", "the-process", "mysql-and-sqlite"}
     assert {scenario.rule for scenario in SCENARIOS} == anchors(ROOT / RULES) - titles
 
 

@@ -1,4 +1,4 @@
-/** Runs handlers by the rules of docs/client-rules.md. */
+/** Runs handlers by the rules of docs/guides/other-languages.md. */
 @NullMarked
 package tallymq.internal.receiving;
 
