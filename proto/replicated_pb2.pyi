@@ -752,7 +752,7 @@ class RecordChecks(_message.Message):
     def __init__(self, checks: _Optional[_Iterable[_Union[CheckSent, _Mapping]]] = ...) -> None: ...
 
 class Lease(_message.Message):
-    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired", "start_at_ms", "no_backoff")
+    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired", "start_at_ms", "no_backoff", "reserves_tokens")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -765,6 +765,7 @@ class Lease(_message.Message):
     REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     START_AT_MS_FIELD_NUMBER: _ClassVar[int]
     NO_BACKOFF_FIELD_NUMBER: _ClassVar[int]
+    RESERVES_TOKENS_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     queue: int
@@ -777,10 +778,11 @@ class Lease(_message.Message):
     refund_expired: bool
     start_at_ms: int
     no_backoff: bool
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ...) -> None: ...
+    reserves_tokens: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ..., reserves_tokens: bool = ...) -> None: ...
 
 class FilteredLease(_message.Message):
-    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired", "start_at_ms", "no_backoff", "topic_id", "filter_version", "first_offset", "count", "skipped")
+    __slots__ = ("group", "topic", "queue", "consumer", "records_max", "record_bytes_max", "lease_ms", "start_at_latest", "key_records_max", "refund_expired", "start_at_ms", "no_backoff", "reserves_tokens", "topic_id", "filter_version", "first_offset", "count", "skipped")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
@@ -793,6 +795,7 @@ class FilteredLease(_message.Message):
     REFUND_EXPIRED_FIELD_NUMBER: _ClassVar[int]
     START_AT_MS_FIELD_NUMBER: _ClassVar[int]
     NO_BACKOFF_FIELD_NUMBER: _ClassVar[int]
+    RESERVES_TOKENS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
     FILTER_VERSION_FIELD_NUMBER: _ClassVar[int]
     FIRST_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -810,12 +813,13 @@ class FilteredLease(_message.Message):
     refund_expired: bool
     start_at_ms: int
     no_backoff: bool
+    reserves_tokens: bool
     topic_id: int
     filter_version: int
     first_offset: int
     count: int
     skipped: bytes
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ..., topic_id: _Optional[int] = ..., filter_version: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., skipped: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., queue: _Optional[int] = ..., consumer: _Optional[int] = ..., records_max: _Optional[int] = ..., record_bytes_max: _Optional[int] = ..., lease_ms: _Optional[int] = ..., start_at_latest: bool = ..., key_records_max: _Optional[int] = ..., refund_expired: bool = ..., start_at_ms: _Optional[int] = ..., no_backoff: bool = ..., reserves_tokens: bool = ..., topic_id: _Optional[int] = ..., filter_version: _Optional[int] = ..., first_offset: _Optional[int] = ..., count: _Optional[int] = ..., skipped: _Optional[bytes] = ...) -> None: ...
 
 class LeasedRange(_message.Message):
     __slots__ = ("topic", "queue", "lease", "first_offset", "count")
@@ -866,12 +870,14 @@ class Extend(_message.Message):
     def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., lease_ms: _Optional[int] = ..., begin_attempt: bool = ...) -> None: ...
 
 class Release(_message.Message):
-    __slots__ = ("group", "ranges")
+    __slots__ = ("group", "ranges", "delay_ms")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     RANGES_FIELD_NUMBER: _ClassVar[int]
+    DELAY_MS_FIELD_NUMBER: _ClassVar[int]
     group: str
     ranges: _containers.RepeatedCompositeFieldContainer[LeasedRange]
-    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ...) -> None: ...
+    delay_ms: int
+    def __init__(self, group: _Optional[str] = ..., ranges: _Optional[_Iterable[_Union[LeasedRange, _Mapping]]] = ..., delay_ms: _Optional[int] = ...) -> None: ...
 
 class JoinGroup(_message.Message):
     __slots__ = ("group", "topic", "topic_id", "queues", "start_at_latest", "start_at_ms")

@@ -122,6 +122,8 @@ class ConsumerOptions(Struct, frozen=True):
     """Whether the consumer may discard deliveries from a queue that is not in its route yet."""
     accepts_open_leases: bool = False
     """Whether a subscription is told of the leases that are open under `consumer`, to release those that it lacks."""
+    key_run_max: int = 0
+    """Replaces `key_records_max` once all nodes support it, and reserves a fencing token for each message of a key."""
 
 
 class Delivered(Struct, frozen=True):

@@ -31,10 +31,11 @@ def lease_command(options: ConsumerOptions, queue: int, records_max: int, record
         record_bytes_max=record_bytes_max,
         lease_ms=options.lease_ms,
         start_at_latest=options.start_at_latest,
-        key_records_max=options.key_records_max,
+        key_records_max=options.key_run_max or options.key_records_max,
         refund_expired=options.refund_expired,
         start_at_ms=options.start_at_ms,
         no_backoff=options.no_backoff,
+        reserves_tokens=options.key_run_max > 1,
     )
 
 

@@ -17,6 +17,7 @@ in every later format without change, so no data is migrated.
 - 13: gaps between the log's segments, sparse copies and provisional cursors (version 15). An older version would take
   the first two for damage, and the cursors for positions.
 - 14: runs of purged ids (version 16), whose timer an older version does not know.
+- 15: postponed messages (version 17), whose timers an older version would lose.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """
@@ -35,6 +36,7 @@ from tallymq.txn.model.types import (
     MACHINE_VERSION_14,
     MACHINE_VERSION_15,
     MACHINE_VERSION_16,
+    MACHINE_VERSION_17,
 )
 
 STATE_FORMAT = 7
@@ -45,9 +47,19 @@ SHIPMENTS_FORMAT = 11
 JUMPS_FORMAT = 12
 SPARSE_LOG_FORMAT = 13
 PURGED_RUNS_FORMAT = 14
-STATE_FORMAT_MAX = PURGED_RUNS_FORMAT
+POSTPONING_FORMAT = 15
+STATE_FORMAT_MAX = POSTPONING_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
+_FORMAT_BY_VERSION = {
+    MACHINE_VERSION_11: REFUNDS_FORMAT,
+    MACHINE_VERSION_12: ACCOUNTING_FORMAT,
+    MACHINE_VERSION_13: SHIPMENTS_FORMAT,
+    MACHINE_VERSION_14: JUMPS_FORMAT,
+    MACHINE_VERSION_15: SPARSE_LOG_FORMAT,
+    MACHINE_VERSION_16: PURGED_RUNS_FORMAT,
+    MACHINE_VERSION_17: POSTPONING_FORMAT,
+}
 _FORMAT = struct.Struct("<I")
 _WRITES_MAX = 100
 
@@ -64,17 +76,8 @@ def format_of(store: Store) -> int:
 
 def format_for(machine_version: int) -> int:
     """Return the format that a store needs once one of its shards has recorded this state machine version."""
-    if machine_version >= MACHINE_VERSION_16:
-        return PURGED_RUNS_FORMAT
-    if machine_version >= MACHINE_VERSION_15:
-        return SPARSE_LOG_FORMAT
-    if machine_version >= MACHINE_VERSION_14:
-        return JUMPS_FORMAT
-    if machine_version >= MACHINE_VERSION_13:
-        return SHIPMENTS_FORMAT
-    if machine_version >= MACHINE_VERSION_12:
-        return ACCOUNTING_FORMAT
-    return REFUNDS_FORMAT if machine_version >= MACHINE_VERSION_11 else STATE_FORMAT
+    needed = [number for version, number in _FORMAT_BY_VERSION.items() if version <= machine_version]
+    return max(needed, default=STATE_FORMAT)
 
 
 def raised_to(store: Store, number: int) -> list[Pair]:

@@ -82,6 +82,7 @@ class Broker:
         self.negative_acknowledge = call.bind(Leases.negative_acknowledge)
         self.extend = call.bind(Leases.extend)
         self.release = call.bind(Leases.release)
+        self.postpone = call.bind(Leases.postpone)
         self._authorizer = authorizer
         self._frames = frames
         self._metadata_wait = self._handlers.metadata_wait

@@ -233,7 +233,7 @@ LIST_MAX = {
     "CreateMirrorRequest.servers": mirror_limits.SERVERS_MAX, "CreateMirrorRequest.topics": mirror_limits.TOPICS_MAX,
     **{f"{rpc}Request.groups": mirroring.GROUPS_MAX for rpc in ("CreateMirror", "GetMirrorSource", "BrowseForMirror")},
     "BrowseForMirrorRequest.checkpoints": validation.QUEUE_COUNT_MAX,
-    "ReleaseRequest.ranges": validation.RANGES_MAX,
+    "ReleaseRequest.ranges": validation.RANGES_MAX, "PostponeRequest.ranges": validation.RANGES_MAX,
     "AddGrantsRequest.grants": access.GRANTS_MAX, "RemoveGrantsRequest.grants": access.GRANTS_MAX,
     "Participants.halves": validation.PARTICIPANTS_MAX, "Shipment.batches": batches.BATCHES_MAX,
 }  # fmt: skip
@@ -335,6 +335,8 @@ RANGES = {
     "SessionHello.heartbeat_ms": (validation.HEARTBEAT_MS_MIN, validation.HEARTBEAT_MS_MAX),
     "SubscribeStart.delivery_records_max": (0, validation.RECORDS_MAX),
     "SubscribeStart.key_records_max": (0, lease.KEY_RECORDS_MAX),
+    "Credit.key_run_max": (0, lease.KEY_RECORDS_MAX),
+    "PostponeRequest.delay_ms": (1, validation.DELAY_MS_MAX),
     "Credit.records": (0, subscription.CREDIT_RECORDS_MAX),
     "Credit.record_bytes": (0, subscription.CREDIT_BYTES_MAX),
     "FetchRequest.consumer": (1, None),

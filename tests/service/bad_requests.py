@@ -289,6 +289,8 @@ TABLE: list[tuple[str, str, Make]] = [
         "OUT_OF_RANGE",
         lambda k: M.NegativeAcknowledgeRequest(consumer_group="bank-b", ranges=[k.leased()], delay_ms=86_400_001),
     ),
+    ("Postpone", "OUT_OF_RANGE", lambda k: M.PostponeRequest(consumer_group="bank-b", ranges=[k.leased()])),
+    ("Postpone", "MISSING_FIELD", lambda k: M.PostponeRequest(ranges=[k.leased()], delay_ms=1)),
     ("Extend", "OUT_OF_RANGE", lambda k: M.ExtendRequest(consumer_group="bank-b", ranges=[k.leased()])),
     ("Route", "TOO_MANY_ITEMS", lambda _: M.RouteRequest(topics=["t"] * 257)),
     ("Route", "ILLEGAL_NAME", lambda _: M.RouteRequest(topics=["a b"])),

@@ -87,7 +87,7 @@ def extend(draft: Draft, command: Extend) -> RangesDone | Rejection:
 
 
 def release(draft: Draft, command: Release) -> RangesDone | Rejection:
-    """Give unhandled messages back to the queue: refund the attempt and make them due at once.
+    """Give unhandled messages back to the queue: refund the attempt and make them due at once, or after a delay.
 
     The release or failure of an earlier message may already have revoked later messages of the same key from the lease.
     The rest of the range is still released.
@@ -95,7 +95,9 @@ def release(draft: Draft, command: Release) -> RangesDone | Rejection:
 
     def change(group: GroupState, cursor_id: bytes, cursor: CursorState, held: _Held) -> CursorState:
         cut_out(draft, cursor_id, held.last_offset, held.in_flight, held.touched)
-        return refund(draft, cursor_id, cursor, held.in_flight, held.touched)
+        # A handler that postpones its message has run without crashing the consumer.
+        in_flight = replace(held.in_flight, suspect=False) if command.delay_ms else held.in_flight
+        return refund(draft, cursor_id, cursor, in_flight, held.touched, command.delay_ms)
 
     return _each(draft, command.group, command.ranges, change, partly=True)
 

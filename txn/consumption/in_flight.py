@@ -52,7 +52,7 @@ def put_range(draft: Draft, cursor_id: bytes, outstanding: int, in_flight: InFli
     draft.put(keys.in_flight_key(cursor_id, last_offset), in_flight)
     if in_flight.due_ms == 0:
         return
-    if in_flight.lease or in_flight.attempt:
+    if in_flight.lease or in_flight.attempt or in_flight.is_postponed:
         draft.put_timer(in_flight.due_ms, keys.Timer.IN_FLIGHT, cursor_id + keys.number_part(last_offset))
     if in_flight.lease == 0:
         draft.put(keys.waiting_key(cursor_id, in_flight.due_ms, last_offset), MARK)

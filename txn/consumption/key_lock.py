@@ -43,7 +43,7 @@ def first_token(stamped_ms: int) -> int:
 
     It derives from the time, so tokens keep increasing even if the topic or the whole cluster is recreated. That
     matters because consumers store each key's last fencing token in their databases. It assumes fewer than 65,536
-    leases per millisecond.
+    leased messages per millisecond.
     """
     return stamped_ms << 16
 

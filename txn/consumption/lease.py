@@ -4,7 +4,8 @@ A message is leased to one consumer of a group at a time. Each lease has a token
 of the group on that queue.
 
 On a key-ordered queue, each key is also leased to one consumer at a time (`key_lock`), and a lease may hold several
-messages of one key. The lease token then serves as the key's fencing token.
+messages of one key. The lease token then serves as the key's fencing token. On request, the lease also reserves the
+tokens after its own, so that each message of a key has a higher one than its predecessor.
 
 A *suspect* is a message that may have crashed a consumer (`retry`). A lease that holds a suspect holds nothing else.
 """
@@ -184,13 +185,22 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     found = again + fresh
     if cursor.epochs:
         found = list(by_epoch(cursor.epochs, found))
-    cursor = replace(cursor, lease_last=stamp.lease) if found else cursor
+    cursor = replace(cursor, lease_last=_last_token(command, stamp.lease, found)) if found else cursor
     if cursor is not known:
         draft.put(keys.cursor_key(cursor_id), cursor)
         if queue.split is not None:
             growth.share_token(draft, cursor_id, cursor, queue)
             growth.wake_descendants(draft, cursor_id, cursor, queue, 0 if known is None else known.next_offset)
     return Leased(tuple(found), next_due_ms(draft, cursor_id, cursor), cursor.ordered_by_key)
+
+
+def _last_token(command: Lease, token: int, found: list[LeasedRun]) -> int:
+    """Return the highest fencing token that a message of the lease `token` can have."""
+    if not command.reserves_tokens:
+        return token
+    # No more tokens than messages are reserved, so that tokens cannot outrun the time (`key_lock.first_token`).
+    longest_run = min(max(command.key_records_max, 1), sum([run.count for run in found]))
+    return token + longest_run - 1
 
 
 def join_group(draft: Draft, command: JoinGroup) -> Done | Rejection:
@@ -267,9 +277,10 @@ def _lease_waiting(
         cursor = replace(cursor, waiting=cursor.waiting - count, leased=cursor.leased + count)
         found += runs
         # Only a first attempt includes the later messages of its key. A redelivered message comes without them, because
-        # it may be the message that crashes consumers.
-        count = min(budget.key_records - 1, budget.records) if cursor.behind and in_flight.attempt == 0 else 0
-        if count:
+        # it may be the message that crashes consumers, or be postponed again.
+        is_first_attempt = in_flight.attempt == 0 and not in_flight.is_postponed
+        count = min(budget.key_records - 1, budget.records)
+        if count and cursor.behind and is_first_attempt:
             behind = key_lock.following(draft, cursor_id, in_flight.first_offset, count)
             cursor, more = _lease_behind(draft, cursor_id, cursor, behind, leased, budget)
             found += more

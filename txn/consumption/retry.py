@@ -4,7 +4,9 @@ A failed message waits for its next attempt, or becomes a dead letter if it has 
 
 A message gets its attempt back, and is due at once, if the consumer released it or if its lease expired with
 `refund_expired`. After such an expiry the message also becomes a *suspect*, because any message of the lease may have
-crashed the consumer. A suspect is leased alone until it is acknowledged or fails explicitly.
+crashed the consumer. A suspect is leased alone until it is acknowledged, postponed or fails explicitly.
+
+A *postponed* message gets its attempt back too, but waits like a failed one, and keeps its key lock meanwhile.
 """
 
 from __future__ import annotations
@@ -65,16 +67,19 @@ def retry_or_dead_letter(
 
 
 def refund(
-    draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int
+    draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int, delay_ms: int = 0
 ) -> CursorState:
-    """Make leased messages, already cut out of their range, due at once with their previous attempt count."""
+    """Make leased messages, already cut out of their range, due after `delay_ms` with their previous attempt count."""
     parts = [(in_flight, outstanding)]
     if cursor.multi_per_key:
         cursor, outstanding, parts = _reblock(draft, cursor_id, cursor, in_flight, outstanding)
     for part, members in parts:
         due = replace(part, attempt=part.attempt - 1, lease=0, consumer=0, due_ms=REFUND_DUE_MS, refund_expired=False)
+        if delay_ms:
+            due = replace(due, due_ms=draft.stamped_ms + delay_ms, is_postponed=True)
         put_range(draft, cursor_id, members, due)
-    draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
+    if not delay_ms:
+        draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     count = outstanding.bit_count()
     return replace(cursor, leased=cursor.leased - count, waiting=cursor.waiting + count)
 

@@ -470,7 +470,8 @@ class Lease(BaseCommand, frozen=True, tag=5):
     `key_records_max` limits the messages per key on a key-ordered topic; 0 means 1. With `refund_expired`, an expiry of
     the lease uses no attempt and marks its messages as suspects. A group without a position starts at the first message
     that became visible at or after `start_at_ms`, if that is set. With `no_backoff`, messages are due at once even
-    after an expiry that uses an attempt.
+    after an expiry that uses an attempt. With `reserves_tokens`, the n-th message of a key, from 0, has the lease token
+    plus n as its fencing token, and the next lease's token is higher still.
     """
 
     group: str
@@ -485,6 +486,7 @@ class Lease(BaseCommand, frozen=True, tag=5):
     refund_expired: bool = False
     start_at_ms: int = 0
     no_backoff: bool = False
+    reserves_tokens: bool = False
 
     may_defer_replication = True
 
@@ -591,10 +593,14 @@ class Extend(BaseCommand, frozen=True, tag=8):
 
 
 class Release(BaseCommand, frozen=True, tag=35):
-    """Give unhandled messages back to the queue: the attempt is refunded and the messages are due at once."""
+    """Give unhandled messages back to the queue: the attempt is refunded and the messages are due at once.
+
+    With `delay_ms`, their handler has run and postponed them by that time.
+    """
 
     group: str
     ranges: tuple[LeasedRange, ...]
+    delay_ms: int = 0
 
 
 # Consumer groups

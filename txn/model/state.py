@@ -557,6 +557,8 @@ class InFlightRange(Struct, frozen=True):
 
     No command's result may depend on this field, because a replica that ran a version before 13 lacks it.
     """
+    is_postponed: bool = False
+    """Whether the range waits at its handler's request, and not after a failure."""
 
 
 class DeadState(Struct, frozen=True):

@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 16
+STATE_MACHINE_VERSION = 17
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`versions.machine_version`). What each version added:
 
@@ -30,6 +30,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 15: purges, the publication times of delayed messages, groups that hold a topic before their first consumer, and a log
   with gaps and sparse copies.
 - 16: the ids of purged delayed messages are stored as runs, which are deleted with their queue.
+- 17: a fencing token for each message of a key in a lease, and postponed messages.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
@@ -50,6 +51,8 @@ MACHINE_VERSION_15 = 15
 """Like version 14, this is committed to every shard as soon as all nodes support it. Compaction waits for it."""
 MACHINE_VERSION_16 = 16
 """Committed like version 15. It adds no command, and changes what PurgeDelayed stores from then on."""
+MACHINE_VERSION_17 = 17
+"""Committed like version 15, so that a handler can postpone a message while a node is down."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be

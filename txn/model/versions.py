@@ -162,6 +162,8 @@ TABLE = (
     Since(15, c.PurgeQueue),
     Since(15, c.PurgeDelayed),
     Since(15, GroupOptions, "holds_messages"),
+    Since(17, c.Lease, "reserves_tokens"),
+    Since(17, c.Release, "delay_ms"),
 )
 
 

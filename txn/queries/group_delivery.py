@@ -24,6 +24,7 @@ from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.state import CursorState, DeadState, GroupState, InFlightRange, Mark, QueueEntry, QueueState
 from tallymq.txn.model.types import DeliveryStage
 
+_POSTPONED = "postponed by its handler"
 _BEHIND = "waits for another message of its key"
 
 Matches = Callable[[str, str], bool | None]
@@ -149,6 +150,8 @@ class Position:
 
 
 def _in_flight(group: str, held: InFlightRange) -> GroupDelivery:
+    if held.is_postponed:
+        return GroupDelivery(group, DeliveryStage.NOT_YET, held.attempt, held.due_ms, detail=_POSTPONED)
     if held.attempt == 0:
         # The cursor has passed it but it was never delivered. It has a due time once it holds its key lock.
         if held.due_ms:

@@ -307,3 +307,4 @@ def _check_options(options: ConsumerOptions) -> None:
             raise Refused(Error.OUT_OF_RANGE, "give start_at_latest or start_at_time_ms, not both")
     check_range(options.lease_ms, LEASE_MS_MIN, LEASE_MS_MAX, "lease_ms", zero=True)
     check_range(options.key_records_max, 1, KEY_RECORDS_MAX, "key_records_max", zero=True)
+    check_range(options.key_run_max, 1, KEY_RECORDS_MAX, "key_run_max", zero=True)

@@ -28,11 +28,12 @@ from tallymq.service.core.errors import Refused, from_outcome
 from tallymq.service.core.host import Shard
 from tallymq.service.core.overload.pacing import Pacing, Position
 from tallymq.service.core.shares.time_slices import TimeSlices
-from tallymq.service.core.upgrade import enable_version, require_version
+from tallymq.service.core.upgrade import enable_in_order, enable_version, require_version
 from tallymq.service.observability.metrics import Metrics
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import Extend, Lease, LeasedRange
 from tallymq.txn.model.outcomes import Leased, LeasedRun, Rejection
+from tallymq.txn.model.types import MACHINE_VERSION_17
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup
 
@@ -258,14 +259,21 @@ class Dispatcher:
 
     def _command(self, member: Member, reserved: tuple[int, int]) -> Lease:
         """Return the member's Lease command, without the options that the topic, a replica or the client cannot use."""
-        command = lease_command(member.options, self.queue, *reserved)
+        options = member.options
+        if options.key_run_max > 1 and not (
+            self._is_ordered and enable_in_order(self._cluster, self.shard, MACHINE_VERSION_17)
+        ):
+            options = replace(options, key_run_max=0)
+        command = lease_command(options, self.queue, *reserved)
         if self.is_added:
             command = replace(command, start_at_latest=False)
         if (command.refund_expired or command.no_backoff) and not self._can_refund:
             command = replace(command, refund_expired=False, no_backoff=False)
-        if member.options.drops_unknown_queues and not self._is_in_every_route:
+        if options.drops_unknown_queues and not self._is_in_every_route:
             # The consumer could discard the start of a lease, learn the route, and handle the rest out of key order.
             return replace(command, key_records_max=0)
+        if command.reserves_tokens:
+            return command
         if command.key_records_max and not (
             self._is_ordered and self._cluster.members_support(self.shard, machine_version([command]))
         ):

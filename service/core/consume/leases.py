@@ -1,4 +1,4 @@
-"""Settles leases: acknowledge, negative-acknowledge, extend and release."""
+"""Settles leases: acknowledge, negative-acknowledge, extend, release and postpone."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import Shard
-from tallymq.service.core.upgrade import enable_version
+from tallymq.service.core.upgrade import enable_version, require_version
 from tallymq.service.observability.traffic import PairCounter, Traffic
 from tallymq.txn.model.commands import Acknowledge, Extend, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone
+from tallymq.txn.model.types import MACHINE_VERSION_17
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import LeaseCommand, ranges_in_chunks
 
@@ -81,6 +82,16 @@ class Leases:
         if await self._can_refund(shard, group):
             return await self._propose(shard, Release(group, ranges))
         return await self._propose(shard, Extend(group, ranges, LEASE_MS_MIN))
+
+    async def postpone(self, principal: Principal, group: str, ranges: Ranges, *, delay_ms: int) -> list[bool]:
+        """Give back messages for a delivery after `delay_ms`, with the same attempt.
+
+        This is no argument of `release`, because an older leader would ignore it in a forwarded call.
+        """
+        check_range(delay_ms, 1, DELAY_MS_MAX, "delay_ms")
+        shard = self._place(group, ranges)
+        await require_version(self._cluster, shard, MACHINE_VERSION_17)
+        return await self._propose(shard, Release(group, ranges, delay_ms))
 
     async def _can_refund(self, shard: Shard, group: str) -> bool:
         # A request for an unknown group is rejected, and must not raise the shard's version first.

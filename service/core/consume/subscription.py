@@ -5,11 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 
+from msgspec.structs import replace
+
 from tallymq.proto.broker_logic.model import Delivered
+from tallymq.proto.broker_logic.validation import check_range
 from tallymq.service.core.consume.member import Member
 from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Error, Refused
+from tallymq.txn.consumption.lease import KEY_RECORDS_MAX
 from tallymq.txn.model.commands import LeasedRange
 
 CREDIT_RECORDS_MAX = 1_000_000
@@ -20,8 +24,10 @@ SINK_BYTES_MAX = 8 << 20
 OnDelivery = Callable[[list[Delivered]], None]
 
 
-def check_credit(records: int, record_bytes: int) -> None:
-    """Reject more outstanding credit than a subscription may have."""
+def check_credit(records: int, record_bytes: int, key_run_max: int) -> None:
+    """Reject more outstanding credit, or longer runs of a key, than a subscription may have."""
+    if key_run_max:
+        check_range(key_run_max, 1, KEY_RECORDS_MAX, "key_run_max")
     if records > CREDIT_RECORDS_MAX or record_bytes > CREDIT_BYTES_MAX:
         raise Refused(Error.CREDIT_TOO_LARGE, f"{records} records, {record_bytes} bytes")
 
@@ -43,9 +49,11 @@ class Subscription:
         self._sink_bytes = 0
         self._is_stopped = False
 
-    def add_credit(self, records: int, record_bytes: int) -> None:
-        """Allow more deliveries. Raises Refused CREDIT_TOO_LARGE."""
-        check_credit(self.member.credit_records + records, self.member.credit_bytes + record_bytes)
+    def add_credit(self, records: int, record_bytes: int, key_run_max: int = 0) -> None:
+        """Allow more deliveries, and change the option `key_run_max` unless it is 0. Raises Refused."""
+        check_credit(self.member.credit_records + records, self.member.credit_bytes + record_bytes, key_run_max)
+        if key_run_max:
+            self.member.options = replace(self.member.options, key_run_max=key_run_max)
         self.member.add_credit(records, record_bytes)
 
     def sent(self, delivered: Delivered) -> None:

@@ -122,6 +122,7 @@ class ForwardingBroker:
         self.extend = settle.bind(Leases.extend)
         self.renew = settle.bind(Leases.renew)
         self.release = settle.bind(Leases.release)
+        self.postpone = settle.bind(Leases.postpone)
         self.filter_holds = FilterHolds(
             call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
         )
@@ -244,8 +245,10 @@ class ForwardingBroker:
         until = asyncio.get_running_loop().time() + wait_ms / 1_000
         waiter = Waiter(options.records_max or RECORDS_DEFAULT, record_bytes_max or FETCH_BYTES_MAX, until)
         shared = replace(options, records_max=0)
+        if shared.key_run_max and (topic := self.directory.topic(options.topic)) and not topic.ordered_by_key:
+            shared = replace(shared, key_run_max=0)
         # Several messages of a key must go to one caller, so such a fetch shares its poller with no other.
-        key = waiter if options.key_records_max > 1 else (principal, shared)
+        key = waiter if shared.key_records_max > 1 or shared.key_run_max > 1 else (principal, shared)
         poller = self._pollers.get(key)
         if poller is None:
             poller = self._pollers[key] = Poller(self, principal, shared)
@@ -288,7 +291,7 @@ class ForwardingBroker:
                 await asyncio.wait(reports, timeout=SLOW_S)
                 reports.clear()
             self.draining.check()
-            wanted = replace(options, records_max=records_max)
+            wanted = replace(options, records_max=records_max, key_run_max=subscription.key_run_max)
             if (await self.topic(principal, options.topic)).topic_id != topic.topic_id:
                 raise Refused(Error.UNKNOWN_TOPIC, options.topic)
             return await self.fetch(principal, wanted, record_bytes_max=record_bytes_max, wait_ms=WAIT_MS_MAX)

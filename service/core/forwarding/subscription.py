@@ -25,6 +25,7 @@ class ForwardedSubscription:
     def __init__(self, fetch: Fetch, delivery_records_max: int, sink: Sink) -> None:
         self.ended: asyncio.Future[Refused] = asyncio.get_running_loop().create_future()
         self.is_fetching = False
+        self.key_run_max = 0
         self._fetch = fetch
         self._delivery_records_max = delivery_records_max or RECORDS_DEFAULT
         self._sink = sink
@@ -34,9 +35,10 @@ class ForwardedSubscription:
         self._changed = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(self._run())
 
-    def add_credit(self, records: int, record_bytes: int) -> None:
-        """Allow more deliveries. Raises Refused CREDIT_TOO_LARGE."""
-        check_credit(self._credit_records + records, self._credit_bytes + record_bytes)
+    def add_credit(self, records: int, record_bytes: int, key_run_max: int = 0) -> None:
+        """Allow more deliveries, and change `key_run_max` for later fetches unless it is 0. Raises Refused."""
+        check_credit(self._credit_records + records, self._credit_bytes + record_bytes, key_run_max)
+        self.key_run_max = key_run_max or self.key_run_max
         self._credit_records += records
         self._credit_bytes += record_bytes
         self._changed.set()

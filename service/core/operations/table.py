@@ -101,6 +101,7 @@ OPERATIONS = Table({
         Operation("extend", Leases.extend, SHARD, settle, retry=True),
         Operation("renew", Leases.renew, SHARD, settle, retry=True),
         Operation("release", Leases.release, SHARD, settle, retry=True),
+        Operation("postpone", Leases.postpone, SHARD, settle, retry=True),
     ),
     FilterClaims: (
         Operation("claim_filter", FilterClaims.claim_filter, METADATA, consume, retry=True, audit=_SET_FILTER),

@@ -37,7 +37,7 @@ from tallymq.service.core.simple.errors import hints, not_definite, outcomes
 from tallymq.service.core.simple.layouts import current_layout
 from tallymq.service.core.simple.model import MESSAGES_MAX, Message, Prepared, Read, Received, Sent, TransactionCheck
 from tallymq.service.core.simple.produce import Producer
-from tallymq.service.core.simple.records import check_database, received_messages
+from tallymq.service.core.simple.records import check_database, received_messages, with_reserved_tokens
 from tallymq.service.core.simple.renewals import Renewals
 from tallymq.service.core.simple.reserved_decisions import ReservedDecisions
 from tallymq.service.core.simple.tokens import Tokens
@@ -51,6 +51,9 @@ EXTEND_MS_DEFAULT = 30_000
 POLL_WAIT_MS_MIN = 250
 """The shards' leaders must learn of a poll before they can send it the checks that are due."""
 LOST_NAMED_MAX = 64
+
+_Settle = Callable[[str, Ranges], Awaitable[list[bool]]]
+"""Settles ranges of a consumer group, and returns for each whether its lease was still held."""
 
 
 class SimpleBroker:
@@ -228,6 +231,7 @@ class SimpleBroker:
         consumer_group: str,
         *,
         max_messages: int = 0,
+        max_per_key: int = 0,
         wait_ms: int = 0,
         lease_ms: int = 0,
         start_at_latest: bool = False,
@@ -244,8 +248,11 @@ class SimpleBroker:
         Together they stay below 4 MiB. `tags` and `where` state the group's filter. With `no_backoff`, a message is due
         again as soon as this lease expires. With `refund_expired`, it also gets its attempt back and becomes a suspect.
         A suspect is returned alone and with its attempt begun, unless `manual_attempts` leaves that to the caller.
+        On a key-ordered topic, up to `max_per_key` (default 1) messages have the same key, and those are in order.
         """
         check_range(max_messages, 1, MESSAGES_MAX, "max_messages", zero=True)
+        check_range(max_per_key, 1, MESSAGES_MAX, "max_per_key", zero=True)
+        has_runs = max_per_key > 1 and max_messages > 1
         options = ConsumerOptions(
             consumer_group,
             topic,
@@ -257,12 +264,15 @@ class SimpleBroker:
             filter=filter_of(tags, where),
             no_backoff=no_backoff,
             refund_expired=refund_expired,
+            key_run_max=max_per_key if has_runs else 0,
         )
         with hints():
             found = await self._forwarding.fetch(
                 principal, options, record_bytes_max=RECEIVE_BYTES_MAX, wait_ms=wait_ms
             )
         messages = [each for delivered in found for each in received_messages(delivered, consumer_group, self._tokens)]
+        if has_runs:
+            messages = list(with_reserved_tokens(messages))
         if not manual_attempts and (suspect := next((each for each in messages if each.suspect), None)):
             self.release_soon(principal, [each for each in messages if each is not suspect])
             messages = [suspect] if await self._begin_attempt(principal, suspect) else []
@@ -355,9 +365,13 @@ class SimpleBroker:
         group, leased = self._tokens.lease(receipt, "receipt")
         return group, leased.topic
 
-    async def release(self, principal: Principal, receipts: Sequence[str]) -> None:
-        """Give back messages that were not handled, and refund their attempts."""
-        await self._settle(receipts, partial(self._forwarding.release, principal))
+    async def release(self, principal: Principal, receipts: Sequence[str], *, delay_ms: int = 0) -> None:
+        """Give back messages that were not handled, and refund their attempts. They are due after `delay_ms`."""
+        if delay_ms:
+            settle = partial(self._forwarding.postpone, principal, delay_ms=delay_ms)
+        else:
+            settle = partial(self._forwarding.release, principal)
+        await self._settle(receipts, partial(_newest_first, settle))
 
     def release_soon(self, principal: Principal, messages: Sequence[Received]) -> None:
         """Give back the messages of one `receive` that reached no client. If that fails, their leases expire."""
@@ -378,7 +392,7 @@ class SimpleBroker:
         settle = partial(
             self._forwarding.negative_acknowledge, principal, delay_ms=delay_ms, reason=reason, dead_letter=dead_letter
         )
-        await self._settle(receipts, settle)
+        await self._settle(receipts, partial(_newest_first, settle))
 
     async def extend(
         self, principal: Principal, receipts: Sequence[str], *, lease_ms: int = 0, begin_attempt: bool = False
@@ -392,7 +406,7 @@ class SimpleBroker:
         )
         await self._settle(receipts, settle)
 
-    async def _settle(self, receipts: Sequence[str], settle: Callable[[str, Ranges], Awaitable[list[bool]]]) -> None:
+    async def _settle(self, receipts: Sequence[str], settle: _Settle) -> None:
         """Apply `settle` to each consumer group's messages. A receipt that is repeated counts once."""
         check_items(len(receipts), 1, MESSAGES_MAX, "receipts")
         by_group: dict[str, dict[LeasedRange, int]] = {}
@@ -416,3 +430,13 @@ class SimpleBroker:
                 raise not_definite(errors[0], f"at least {done} of {len(receipts)} receipts took effect")
             if errors:
                 raise errors[0]
+
+
+async def _newest_first(settle: _Settle, group: str, ranges: Ranges) -> list[bool]:
+    """Give messages back from the highest offset down, and return the results in the order of `ranges`.
+
+    A message that is given back revokes the later ones of its key, whose receipts would then be reported as lost.
+    """
+    descending = tuple(sorted(ranges, key=lambda leased: leased.first_offset, reverse=True))
+    held = dict(zip(descending, await settle(group, descending), strict=True))
+    return [held[leased] for leased in ranges]

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from itertools import accumulate
 
 import xxhash
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.batches import HEADERS_MAX, RECORD_BYTES_MAX, check_record, encoded_size
@@ -189,6 +190,16 @@ def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Itera
             cause=cause_text(group, second_id or own_id, repair_ms) if group else "",
             derived_hash=_derived_hash(topic, record) if second_id else "",
         )
+
+
+def with_reserved_tokens(messages: Sequence[Received]) -> Iterator[Received]:
+    """Yield the messages of leases that have reserved tokens, each with a higher token than its key's previous one."""
+    earlier = Counter[tuple[str, int]]()
+    for message in messages:
+        run = (message.key_hash, message.fencing_token)
+        yield replace(message, fencing_token=message.fencing_token + earlier[run])
+        if message.key_hash:
+            earlier[run] += 1
 
 
 def _derived_hash(topic: str, record: messaging_pb2.Record) -> str:

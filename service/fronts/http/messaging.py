@@ -137,6 +137,9 @@ class ReceiveParameters(PollParameters):
     """A long poll for messages."""
 
     max_messages: Count = 1
+    max_per_key: Annotated[
+        UInt32, Meta(description="On a key-ordered topic: the most of one key, up to 1,000. Handle them in order.")
+    ] = 1
     format: Annotated[
         Literal["auto", "json", "cloudevents", "cloudevents-batch"],
         Meta(description="`auto` follows the Accept header. `cloudevents` returns one message, or 204."),
@@ -189,6 +192,12 @@ class NackRequest(AckRequest):
     delay_ms: Delay = 0
     reason: Annotated[str, Meta(description="Stored with the dead letter, clipped to 1,024 bytes.")] = ""
     dead_letter: bool = False
+
+
+class ReleaseRequest(AckRequest):
+    """1 to 1,000 receipts, and when their messages are due again."""
+
+    delay_ms: Annotated[UInt32, Meta(description="Delay before redelivery, up to 86,400,000.")] = 0
 
 
 class ExtendRequest(AckRequest):
@@ -267,13 +276,14 @@ def check_to_json(check: TransactionCheck) -> Check:
     return Check(**msgspec.structs.asdict(check) | {"messages": found})
 
 
-async def _lease(call: Call, max_messages: int) -> list[Received]:
+async def _lease(call: Call, max_messages: int, max_per_key: int = 1) -> list[Received]:
     given = call.parameters
     return await call.core.simple.receive(
         call.principal,
         given.topic,
         given.consumer_group,
         max_messages=max_messages,
+        max_per_key=max_per_key,
         wait_ms=given.wait_ms,
         lease_ms=given.lease_ms,
         start_at_latest=given.start_at_latest,
@@ -296,7 +306,7 @@ async def _receive(call: Call) -> ReceiveReply | web.Response | None:
     form = _accepted_format(call.request) if given.format == "auto" else given.format
     if form == "cloudevents" and given.max_messages > 1:
         raise malformed("the format cloudevents holds one message; use cloudevents-batch with max_messages")
-    received = await _lease(call, given.max_messages)
+    received = await _lease(call, given.max_messages, given.max_per_key)
     if form == "json":
         return ReceiveReply([messages.to_json(each, ReceivedMessage) for each in received])
     if form == "cloudevents-batch":
@@ -341,7 +351,7 @@ async def _nack(call: Call) -> None:
 
 
 async def _release(call: Call) -> None:
-    await call.core.simple.release(call.principal, call.body.receipts)
+    await call.core.simple.release(call.principal, call.body.receipts, delay_ms=call.body.delay_ms)
 
 
 async def _extend(call: Call) -> None:
@@ -458,6 +468,6 @@ MESSAGING_ROUTES = (
         body_bytes_max=MESSAGES_BODY_BYTES_MAX,
         repairs_text=True,
     ),
-    _post("/v1/release", "Release", "Gives messages back without using an attempt.", _release, body=AckRequest),
+    _post("/v1/release", "Release", "Gives messages back without using an attempt.", _release, body=ReleaseRequest),
     _post("/v1/extend", "Extend", "Extends leases. The receipts stay valid.", _extend, body=ExtendRequest),
 )

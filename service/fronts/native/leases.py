@@ -1,4 +1,4 @@
-"""The four requests about leases, which arrive as unary calls or on a Subscribe stream."""
+"""The requests about leases, which arrive as unary calls or on a Subscribe stream."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ LeaseRequest = (
     | messaging_pb2.NegativeAcknowledgeRequest
     | messaging_pb2.ExtendRequest
     | messaging_pb2.ReleaseRequest
+    | messaging_pb2.PostponeRequest
 )
 
 
@@ -31,6 +32,8 @@ async def answer_lease_request(
         held = await broker.acknowledge(principal, group, ranges, may_linger=request.may_linger)
     elif isinstance(request, messaging_pb2.ReleaseRequest):
         held = await broker.release(principal, group, ranges)
+    elif isinstance(request, messaging_pb2.PostponeRequest):
+        held = await broker.postpone(principal, group, ranges, delay_ms=request.delay_ms)
     else:
         held = await broker.negative_acknowledge(
             principal, group, ranges, delay_ms=request.delay_ms, reason=request.reason, dead_letter=request.dead_letter

@@ -71,6 +71,7 @@ class Messaging:
         calls.unary("NegativeAcknowledge", messaging_pb2.NegativeAcknowledgeRequest, about_leases)
         calls.unary("Extend", messaging_pb2.ExtendRequest, about_leases)
         calls.unary("Release", messaging_pb2.ReleaseRequest, about_leases)
+        calls.unary("Postpone", messaging_pb2.PostponeRequest, about_leases)
         calls.unary("JoinGroup", messaging_pb2.JoinGroupRequest, self.join_group)
         calls.unary("Route", messaging_pb2.RouteRequest, self.route)
         calls.stream("WatchRoutes", partial(serve_routes, self._core))

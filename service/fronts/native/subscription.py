@@ -142,7 +142,9 @@ class SubscribeStream:
                 if kind is None:
                     raise Refused(Error.MISSING_FIELD, "request")
                 if kind == "credit":
-                    subscription.add_credit(request.credit.records, request.credit.record_bytes)
+                    subscription.add_credit(
+                        request.credit.records, request.credit.record_bytes, request.credit.key_run_max
+                    )
                 else:
                     await self._request_slots.acquire()
                     self._requests.start(self._answer(subscription, request, kind))

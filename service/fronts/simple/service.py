@@ -150,6 +150,7 @@ class _Handlers:
             request.topic,
             request.consumer_group,
             max_messages=request.max_messages,
+            max_per_key=request.max_per_key,
             wait_ms=request.wait_ms,
             lease_ms=request.lease_ms,
             start_at_latest=request.start_at_latest,
@@ -182,8 +183,8 @@ class _Handlers:
         return broker_pb2.SettleReply()
 
     async def release(self, request: broker_pb2.ReleaseLeaseRequest, principal: Principal) -> broker_pb2.SettleReply:
-        await self._simple.release(principal, request.receipts)
-        return broker_pb2.SettleReply()
+        await self._simple.release(principal, request.receipts, delay_ms=request.delay_ms)
+        return broker_pb2.SettleReply(delayed=request.delay_ms > 0)
 
     async def extend(self, request: broker_pb2.ExtendLeaseRequest, principal: Principal) -> broker_pb2.SettleReply:
         await self._simple.extend(

@@ -156,7 +156,7 @@ REFUNDS = [
     ),
     c.AdvanceGroup("g", "t", 5, 1_023, 1 << 40, 1 << 41, 1 << 42),
     c.ResetQueue("g", 3, "t", 5, 1_023, 1 << 40, 1 << 41, True, 256),
-    c.FilteredLease("g", "t", 1, 2, 3, 4, 5, True, 6, True, 9, True, 7, 8, 1 << 40, 16_384, b"\0\0\xfe"),
+    c.FilteredLease("g", "t", 1, 2, 3, 4, 5, True, 6, True, 9, True, False, 7, 8, 1 << 40, 16_384, b"\0\0\xfe"),
     c.JoinGroup("g", "t", 5, (0, 1_023), start_at_latest=True),
     c.CreateUser("é", c.AccessKey("id", bytes(32))),
     c.AddKey("u", c.AccessKey("id", bytes(32), 1 << 40)),
@@ -204,6 +204,8 @@ SHIPMENTS = [
 STEP = c.StepTime(9, 5)
 CHECKED_REDRIVE = c.RedriveDeadLetters("g", "t", 1, 2, (3,), (4,), 5, (6, 1 << 62))
 COMMANDS += [*BY_OFFSETS, *SHIPMENTS, STEP, CHECKED_REDRIVE]
+COMMANDS.append(c.FilteredLease("g", "t", 1, 2, 3, 4, 5, True, key_records_max=6, reserves_tokens=True))
+COMMANDS.append(c.Release("g", RANGES, delay_ms=86_400_000))
 NODES = (c.PutNode, c.BeginAdd, c.Join, c.BeginRemove, c.BeginReplace, c.CancelOperation, c.EndOperation)
 
 
@@ -406,7 +408,7 @@ def test_an_entry_carries_the_lowest_state_machine_version_that_can_apply_it() -
     assert {machine_version([command]) for command in (*IDENTITIES, REDELIVER, *BY_OFFSETS)} == {12}
     assert {machine_version([command]) for command in SHIPMENTS} == {13}
     assert machine_version([STEP]) == machine_version([CHECKED_REDRIVE]) == 14
-    assert machine_version(COMMANDS) == 15, "version 16 adds no command"
+    assert machine_version(COMMANDS) == 17
     assert machine_version([c.RaiseVersion(8)]) == 8
 
 

@@ -153,6 +153,7 @@ MESSAGING = (
     Row("Messaging.NegativeAcknowledge", CONSUME, ranges),
     Row("Messaging.Extend", CONSUME, lambda n: ranges(n) | {"lease_ms": 1_000}),
     Row("Messaging.Release", CONSUME, ranges),
+    Row("Messaging.Postpone", CONSUME, lambda n: ranges(n) | {"delay_ms": 1}),
     Row("Messaging.JoinGroup", CONSUME, lambda n: {"consumer_group": n.group, "topic": n.topic, "shard": 1}),
     Row("Messaging.Route", ()),
     Row("Messaging.WatchRoutes", ()),

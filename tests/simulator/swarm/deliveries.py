@@ -4,7 +4,7 @@ It learns from an entry's writes where messages became visible and which became 
 commands and their results. It knows nothing of in-flight ranges, key locks or splits.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
@@ -103,7 +103,7 @@ class Deliveries:
             if is_wanted and offset not in position.finished:
                 yield offset, message
 
-    def leased(self, place: Place, result: Leased, now_ms: int, ledger: Ledger) -> None:
+    def leased(self, place: Place, command: c.Lease, result: Leased, now_ms: int, ledger: Ledger) -> None:
         """Check and note the result of a lease."""
         position = self.positions[place]
         owed, taken = dict(self._deliverable(place)), {offset: run for run in result.runs for offset in _offsets(run)}
@@ -112,10 +112,13 @@ class Deliveries:
                 raise Violation(f"delivery: {place} got offset {offset}, which is finished or not for it")
             # On a key-ordered topic, a failure also ends the leases of its key's later messages.
             if now_ms < position.leases.get(offset, (0, 0))[1] and not result.ordered_by_key:
-                raise Violation(f"delivery: {place} got offset {offset}, which is still leased")
+                raise Violation(f"delivery: {place} got offset {offset}, which is still leased or postponed")
             position.leases[offset] = run.lease, run.lease_until_ms
         if result.ordered_by_key:
             self._check_key_order(place, {owed[offset]: run.lease for offset, run in taken.items()}, ledger)
+            if command.reserves_tokens:
+                for key, count in Counter(owed[offset].key for offset in taken).items():
+                    ledger.tokens[place.topic_id, place.group, key] += count - 1
 
     def _check_key_order(self, place: Place, tokens: dict[Visible, int], ledger: Ledger) -> None:
         for number in self._queues_of(place.topic_id):
@@ -140,6 +143,10 @@ class Deliveries:
                         raise Violation(f"fencing: {command} was accepted, but offset {offset} has another lease")
                 elif isinstance(command, c.Acknowledge):
                     self._finish(position, offset)
+                elif isinstance(command, c.Release):
+                    # A release may succeed for a range of which it no longer holds every message.
+                    is_held = now_ms < position.leases[offset][1] and leased.count == 1
+                    position.leases[offset] = leased.lease, now_ms + (command.delay_ms if is_held else 0)
                 else:
                     position.leases[offset] = leased.lease, now_ms + getattr(command, "lease_ms", 0)
 

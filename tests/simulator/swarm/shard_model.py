@@ -226,7 +226,7 @@ class ShardModel:
             case c.Lease():
                 self._check_bodies(place, result.runs)
                 self._joined.add(place)
-                deliveries.leased(place, result, self.stamped_ms, ledger)
+                deliveries.leased(place, command, result, self.stamped_ms, ledger)
             case c.Acknowledge() | c.NegativeAcknowledge() | c.Extend() | c.Release():
                 places = [self.place(command.group, each.topic, each.queue) for each in command.ranges]
                 deliveries.settled(places, command, result, self.stamped_ms)

@@ -26,6 +26,7 @@ from tallymq.txn.model.commands import (
     PrepareParticipant,
     Publish,
     RecordChecks,
+    Release,
     Resolve,
     TrimQueue,
 )
@@ -134,7 +135,7 @@ class History:
                 self._leased(command, result)
                 self.spoken_of.add((command.group, command.queue))
                 continue
-            elif isinstance(command, Acknowledge | NegativeAcknowledge | Extend):
+            elif isinstance(command, Acknowledge | NegativeAcknowledge | Extend | Release):
                 expected = model.about_ranges(command.group, command, now_ms)
                 self.spoken_of.update((command.group, leased.queue) for leased in command.ranges)
             elif isinstance(command, TrimQueue):
@@ -235,9 +236,9 @@ class History:
         group, queue = self.random.choice(GROUPS), self.random.randrange(QUEUE_COUNT)
         late = self.random.random() < 0.1
         lease_ms = self.random.choice((0, 2000))
-        return Lease(
-            group, TOPIC, queue, 5, records_max, PLENTY, lease_ms, late, self.of_a_key.choice((0, 0, 1, 2, 3, 9))
-        )
+        per_key = self.of_a_key.choice((0, 0, 1, 2, 3, 9))
+        reserves = self.of_a_key.random() < 0.5
+        return Lease(group, TOPIC, queue, 5, records_max, PLENTY, lease_ms, late, per_key, reserves_tokens=reserves)
 
     def _leased(self, command: Lease, result: Result) -> None:
         assert isinstance(result, Leased), result
@@ -271,6 +272,8 @@ class History:
         if kind < 0.8:
             delay_ms = self.random.choice((0, 4000))
             return NegativeAcknowledge(group, tuple(ranges), delay_ms, "no money", self.random.random() < 0.1)
+        if kind < 0.9:
+            return Release(group, tuple(ranges), delay_ms=self.random.choice((1, 4000)))
         return Extend(group, tuple(ranges), self.random.choice((0, 9000)))
 
     def _check(self) -> Command:

@@ -18,6 +18,7 @@ from tallymq.txn.model.commands import (
     NegativeAcknowledge,
     Prepare,
     Publish,
+    Release,
     TrimQueue,
 )
 from tallymq.txn.model.outcomes import (
@@ -363,18 +364,20 @@ class Model:
                 status = group.by_offset[offset]
                 assert run.attempt == status.attempt + 1
                 group.by_offset[offset] = Status("leased", run.attempt, run.lease, until_ms)
+        if command.reserves_tokens and count:
+            group.lease_last += min(count, key_records_max) - 1
 
     def about_ranges(
-        self, group_name: str, command: Acknowledge | NegativeAcknowledge | Extend, now_ms: int
+        self, group_name: str, command: Acknowledge | NegativeAcknowledge | Extend | Release, now_ms: int
     ) -> RangesDone:
-        """Apply an acknowledgement, negative acknowledgement or extension."""
+        """Apply an acknowledgement, negative acknowledgement, extension or postponement."""
         return RangesDone(tuple(self._about(group_name, leased, command, now_ms) for leased in command.ranges))
 
     def _about(
         self,
         group_name: str,
         leased: LeasedRange,
-        command: Acknowledge | NegativeAcknowledge | Extend,
+        command: Acknowledge | NegativeAcknowledge | Extend | Release,
         now_ms: int,
     ) -> Rejection | None:
         group = self.groups.get((group_name, leased.queue))
@@ -383,6 +386,11 @@ class Model:
         offsets = range(leased.first_offset, leased.first_offset + leased.count)
         if offsets[-1] >= group.next_offset:
             return Rejection.LEASE_LOST
+        if isinstance(command, Release):
+            own = [each for each in group.offsets("leased") if group.by_offset[each].lease == leased.lease]
+            if own := [each for each in own if each in offsets]:
+                self._postpone(group, leased.queue, own, now_ms + command.delay_ms)
+                return None
         touched = [group.by_offset[offset] for offset in offsets if offset in group.by_offset]
         if any(status.word == "dead" for status in touched):
             return Rejection.LEASE_LOST
@@ -399,3 +407,8 @@ class Model:
                 status.due_ms = now_ms + (command.lease_ms or self.lease_ms)
         self._grant_key_locks(now_ms)
         return None
+
+    def _postpone(self, group: Group, queue: int, offsets: list[int], due_ms: int) -> None:
+        for offset in group.step_back(offsets, self.key_at(queue)) if self.ordered else offsets:
+            attempt = group.by_offset[offset].attempt - 1
+            group.by_offset[offset] = Status("waiting", attempt, due_ms=due_ms, is_postponed=True)

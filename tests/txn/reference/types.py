@@ -40,6 +40,7 @@ class Status:
     attempt: int = 0
     lease: int = 0
     due_ms: int = 0
+    is_postponed: bool = False
 
 
 @dataclass
@@ -81,7 +82,7 @@ class Group:
         """Return up to `count` next messages of the keys whose lock went to one of these offsets."""
         found: set[int] = set()
         for offset in offsets:
-            if self.by_offset[offset].attempt == 0:
+            if self.by_offset[offset].attempt == 0 and not self.by_offset[offset].is_postponed:
                 behind = [other for other in sorted(self.offsets("behind")) if key_at(other) == key_at(offset)]
                 found.update(behind[:count])
         return found

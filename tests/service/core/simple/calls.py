@@ -76,8 +76,8 @@ def nack(stub, *received, **fields):
     return stub.Nack(pb.NackRequest(receipts=[each.receipt for each in received], **fields), timeout=SECONDS)
 
 
-def release(stub, *received):
-    return stub.Release(pb.ReleaseLeaseRequest(receipts=[each.receipt for each in received]), timeout=SECONDS)
+def release(stub, *received, **fields):
+    return stub.Release(pb.ReleaseLeaseRequest(receipts=[each.receipt for each in received], **fields), timeout=SECONDS)
 
 
 def extend(stub, *received, **fields):

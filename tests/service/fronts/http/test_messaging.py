@@ -136,6 +136,15 @@ async def test_neither_a_release_nor_a_first_crash_uses_an_attempt(http: Http) -
     assert (bare.headers["Tallymq-Suspect"], bare.headers["Tallymq-Attempt"]) == ("true", "1")
 
 
+async def test_a_run_of_a_key_can_be_received_and_postponed(http: Http) -> None:
+    await http.ok("PUT /v1/topics/rows", json={"queue_count": 1, "settings": {"order": "TOPIC_ORDER_KEY"}})
+    await http.ok("POST /v1/messages", json={"messages": [{"topic": "rows", "key": "a", "body": "x"}] * 3})
+    first, second = await http.receive("max_messages=9&max_per_key=2", topic="rows")
+    assert int(second["fencing_token_str"]) > int(first["fencing_token_str"])
+    await http.ok("POST /v1/release", json={"receipts": [first["receipt"]], "delay_ms": 3_600_000})
+    assert await http.receive(topic="rows") == []
+
+
 async def test_bodies_are_decompressed_on_request(http: Http) -> None:
     await publish_records(http.node, compressed(b"x" * 2_000))
     page = await http.ok("POST /v1/topics/orders/read", json={"start_at_earliest": True, "decompress": True})

@@ -30,6 +30,7 @@ async def _fetch(client: Client, group: str, topic: str, records_max: int, wait_
         lease_ms=1_000,
         records_max=records_max,
         key_records_max=client.chance.choice((0, 3)) if records_max < PLENTY else PLENTY,
+        key_run_max=client.chance.choice((0, 4)) if records_max < PLENTY else 0,
         refund_expired=client.maybe(0.3),
         filter=Filter(FILTERED) if group == FILTERED else None,
     )
@@ -62,6 +63,7 @@ async def _consume(client: Client, group: str) -> None:
         partial(broker.negative_acknowledge, delay_ms=chance.choice((0, 200))): 1,
         partial(broker.extend, lease_ms=1_500): 1,
         broker.release: 1,
+        partial(broker.postpone, delay_ms=200): 1,
     }
     for leased in _ranges(
         await _fetch(client, group, client.source(), chance.choice((2, 10)), chance.choice((0, 300)))
