@@ -137,7 +137,7 @@ async def test_neither_a_release_nor_a_first_crash_uses_an_attempt(http: Http) -
 
 
 async def test_a_run_of_a_key_can_be_received_and_postponed(http: Http) -> None:
-    await http.ok("PUT /v1/topics/rows", json={"queue_count": 1, "settings": {"order": "TOPIC_ORDER_KEY"}})
+    await http.ok("PUT /v1/topics/rows", json={"queue_count": 1, "settings": {"order": "key"}})
     await http.ok("POST /v1/messages", json={"messages": [{"topic": "rows", "key": "a", "body": "x"}] * 3})
     first, second = await http.receive("max_messages=9&max_per_key=2", topic="rows")
     assert int(second["fencing_token_str"]) > int(first["fencing_token_str"])
