@@ -9,7 +9,16 @@ import { Certificates } from "./certificates.js";
 import { CircuitBreaker, type FailureKind, type Permit } from "./circuit-breaker.js";
 import { LAYOUT_REJECTED, Layouts } from "./layouts.js";
 import { type Node, Nodes } from "./nodes.js";
-import { type Check, errorInfoOf, type Method, methods, type Reply, type Request } from "./protocol.js";
+import {
+  type Check,
+  CONNECTION_FAILURES,
+  errorInfoOf,
+  type Method,
+  methods,
+  type Reply,
+  type Request,
+} from "./protocol.js";
+import { type Attempt, type Outcome, SharedCalls } from "./shared-calls.js";
 import { type TokenSettings, Tokens } from "./tokens.js";
 
 /** Longer than the 5 s after which a node without a leader answers by itself. */
@@ -18,13 +27,8 @@ const BACKOFF_MS_MAX = 500;
 const HEARTBEAT_MS = 3_000;
 /** A function may return a new token each time, so one call tries only so many more. */
 const NEW_TOKENS_MAX = 3;
-const CONNECTION_FAILURES = [
-  status.UNAVAILABLE,
-  status.DEADLINE_EXCEEDED,
-  status.CANCELLED,
-  status.INTERNAL,
-  status.UNKNOWN,
-];
+/** How a server before 0.7.0 answers the retry of a request that a batch has stored. This client reuses no id. */
+const STORED_IN_BATCH = "REQUEST_ID_REUSED";
 
 type BrokerSettings = TokenSettings & Pick<Settings, "nodes" | "tls" | "circuitBreaker">;
 
@@ -41,6 +45,7 @@ export class Broker {
   readonly #tokens: Tokens;
   readonly #breaker: CircuitBreaker;
   readonly #layouts: Layouts;
+  readonly #shared: SharedCalls;
   readonly #closing = new AbortController();
   readonly #running = new Set<{ cancel(): void }>();
 
@@ -51,6 +56,7 @@ export class Broker {
     // Longer than a probe can take, so that the circuit stays open from one probe to the next.
     this.#breaker = new CircuitBreaker(new Set(settings.nodes).size, 2 * settings.timeoutMs);
     this.#layouts = new Layouts((topic) => this.call("GetLayout", { topic }), settings.timeoutMs);
+    this.#shared = new SharedCalls(this.#nodes, (attempt) => this.#attempt(attempt));
     setMaxListeners(0, this.#closing.signal); // Each call that pauses listens to it.
   }
 
@@ -122,37 +128,47 @@ export class Broker {
     let token = await this.#tokens.current();
     let newTokens = 0;
     for (let retries = 0; ; retries++) {
-      if (this.#closing.signal.aborted || signal?.aborted) throw closed();
-      const node = this.#nodes.pick();
-      const limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline - now(), BACKOFF_MS_MAX));
-      try {
-        // A connection outlives the request that opens it, and so must not join its trace.
-        const reply = await untraced(() => this.#attempt(node, method, request, metadataOf(token), limitMs, signal));
+      const attempt = { method, request, token, deadline, waitMs, signal };
+      // A connection outlives the request that opens it, and a batch serves others too. Neither must join its trace.
+      const outcome = await untraced(() => (retries === 0 ? this.#shared.attempt(attempt) : this.#attempt(attempt)));
+      const { node, reply, cause, isRetry = retries > 0 } = outcome;
+      if (!cause) {
         if (permit) this.#breaker.noteSuccess();
         return reply as Reply<M>;
-      } catch (cause) {
-        if (this.#closing.signal.aborted || signal?.aborted) throw closed();
-        const { error, kind, retryAfterMs } = this.#failed(node, cause as ServiceError, retries > 0);
-        if (permit) this.#breaker.noteFailure(node.address, kind);
-        if (isTokenRejected(error) && newTokens++ < NEW_TOKENS_MAX) {
-          const rejected = token;
-          token = await this.#tokens.current();
-          if (token !== rejected) continue;
-        }
-        if (!error.retryable) throw error;
-        const pauseMs = retryAfterMs + backoffMs(retries, BACKOFF_MS_MAX);
-        if (now() + pauseMs > deadline) {
-          if (permit) this.#breaker.noteTimeout(permit);
-          throw error;
-        }
-        if (permit && !this.#breaker.mayGoOn(permit)) throw error;
-        await sleep(pauseMs, this.#closing.signal);
-        token = await this.#tokens.current();
       }
+      if (this.#closing.signal.aborted || signal?.aborted) throw closed();
+      const { error, kind, retryAfterMs } = this.#failed(node, cause, isRetry);
+      if (permit) this.#breaker.noteFailure(node.address, kind);
+      if (isTokenRejected(error) && newTokens++ < NEW_TOKENS_MAX) {
+        const rejected = token;
+        token = await this.#tokens.current();
+        if (token !== rejected) continue;
+      }
+      if (!error.retryable) throw error;
+      const pauseMs = retryAfterMs + backoffMs(retries, BACKOFF_MS_MAX);
+      if (now() + pauseMs > deadline) {
+        if (permit) this.#breaker.noteTimeout(permit);
+        throw error;
+      }
+      if (permit && !this.#breaker.mayGoOn(permit)) throw error;
+      await sleep(pauseMs, this.#closing.signal);
+      token = await this.#tokens.current();
     }
   }
 
-  #attempt(node: Node, method: Method, request: object, metadata: Metadata, limitMs: number, signal?: AbortSignal) {
+  /** Calls the current node once. It throws only if the client is closed or the signal has aborted. */
+  async #attempt(attempt: Attempt): Promise<Outcome> {
+    if (this.#closing.signal.aborted || attempt.signal?.aborted) throw closed();
+    const node = this.#nodes.pick();
+    try {
+      return { node, reply: await this.#callNode(node, attempt) };
+    } catch (cause) {
+      return { node, cause: cause as ServiceError };
+    }
+  }
+
+  #callNode(node: Node, { method, request, token, deadline, waitMs, signal }: Attempt) {
+    const limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline - now(), BACKOFF_MS_MAX));
     const { path, requestSerialize, responseDeserialize } = methods[method] as MethodDefinition<object, unknown>;
     const options = { deadline: Date.now() + limitMs };
     return new Promise((resolve, reject) => {
@@ -169,7 +185,7 @@ export class Broker {
         requestSerialize,
         responseDeserialize,
         request,
-        metadata,
+        metadataOf(token),
         options,
         end,
       );
@@ -192,7 +208,7 @@ export class Broker {
         retryAfterMs: 0,
       };
     }
-    if (isRetry && info.reason === LAYOUT_REJECTED) {
+    if (info.reason === STORED_IN_BATCH || (isRetry && info.reason === LAYOUT_REJECTED)) {
       // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
       this.#nodes.leave(node, true);
       const text = `OUTCOME_UNKNOWN: The broker at ${node.address} is too old for this retry. Finish the upgrade.`;

@@ -1,3 +1,4 @@
+import { status } from "@grpc/grpc-js";
 import { fromJSON, type MessageTypeDefinition } from "@grpc/proto-loader";
 import { descriptor } from "../generated/descriptor.js";
 import type { AdminDefinition } from "../generated/tallymq/v1/Admin.js";
@@ -11,10 +12,20 @@ export type { TransactionCheck__Output as Check } from "../generated/tallymq/v1/
 
 type Methods = Pick<BrokerDefinition, "GetLayout" | "Send" | "Prepare" | "Commit" | "Rollback" | "Checks"> &
   Pick<BrokerDefinition, "Receive" | "Ack" | "Nack" | "Release" | "Extend"> &
+  Pick<BrokerDefinition, "PrepareBatch" | "CommitBatch" | "RollbackBatch"> &
   Pick<AdminDefinition, "ListTopics" | "GetTopic" | "CreateTopic">;
 export type Method = keyof Methods;
 export type Request<M extends Method> = Parameters<Methods[M]["requestSerialize"]>[0];
 export type Reply<M extends Method> = ReturnType<Methods[M]["responseDeserialize"]>;
+
+/** The codes with which the node, or the way to it, may be at fault. */
+export const CONNECTION_FAILURES = [
+  status.UNAVAILABLE,
+  status.DEADLINE_EXCEEDED,
+  status.CANCELLED,
+  status.INTERNAL,
+  status.UNKNOWN,
+];
 
 // Fencing tokens exceed 2^53, so 64-bit numbers are kept as strings.
 const definitions = fromJSON(descriptor as Parameters<typeof fromJSON>[0], {
