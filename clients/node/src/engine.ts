@@ -128,10 +128,10 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
   #buildTransactional(database: Database<Tx>, home: Home): Transactional<Tx> {
     const { settings, problems, tracing } = this;
     const halves = new HalfMessages(settings, this.#broker, database, home, problems);
-    const write: Write = (anchor, message, derivedFrom, signal) =>
+    const write: Write = (anchor, messages, signal) =>
       settings.mode === "relay"
-        ? tracing.prepare(message, "outbox", () => anchor.insertForRelay(message, derivedFrom))
-        : tracing.prepare(message, "service", () => halves.write(anchor, message, derivedFrom, signal));
+        ? tracing.prepare(messages, "outbox", () => anchor.insertForRelay(messages))
+        : tracing.prepare(messages, "service", () => halves.write(anchor, messages, signal));
     return { database, halves, publisher: new Publisher(database, write, problems) };
   }
 

@@ -17,6 +17,7 @@ export type {
   HealthReport,
   Logger,
   Message,
+  Publication,
   PublishedMessage,
   PublishOptions,
   RunningHandler,

@@ -6,6 +6,7 @@ import {
   checkRange,
   formatOf,
   orderOf,
+  refuseUnknown,
   type Settings,
   type Subscription,
   settingsOf,
@@ -25,6 +26,7 @@ import type {
   HandleOptions,
   Handler,
   HealthReport,
+  Publication,
   PublishOptions,
   TallyOptions,
   Testing,
@@ -33,6 +35,7 @@ import type {
 
 const NOT_STARTED = "The client has not started. Await `tally.start()` first.";
 const CLOSED = "The client is closed.";
+const NEEDS_PUBLICATIONS = "Call it as `publishAll(tx, [{ topic, payload, key }, ...], { signal })`.";
 
 /**
  * Publishes and handles messages inside the transactions of your database. A process needs one for each database.
@@ -105,14 +108,33 @@ export class Tally<Tx = unknown> {
     payload: Exactly<Payload> | Uint8Array,
     options: PublishOptions = {},
   ): Promise<void> {
-    if (!this.engine) {
-      // The kind of database may not be known yet, and does not matter here.
-      await doomWithoutAnchor(new Session((statement) => this.settings.database.query(tx, statement), false));
-      throw this.notRunning();
-    }
-    const { publisher } = this.engine;
-    check(publisher !== undefined, NEEDS_DATABASE);
-    await publisher.publish(tx, () => this.tracing.create(this.encode(topic, payload, options)), options.signal);
+    await this.publishEncoded(tx, () => [this.encode(topic, payload, options)], options.signal);
+  }
+
+  /**
+   * Publishes messages in their order, as `publish` does. Every 1,000 messages or 3 MiB take one INSERT, and at most one
+   * call to the broker.
+   *
+   * @throws TallyError as `publish` does. None of the messages is then sent.
+   * @example
+   * await tally.publishAll(tx, payments.map((payload) => ({ topic: transfers, payload, key: payload.to })));
+   */
+  async publishAll<Payloads extends readonly unknown[]>(
+    tx: Tx,
+    messages: readonly [...{ [Place in keyof Payloads]: Publication<Payloads[Place]> }],
+    options: Pick<PublishOptions, "signal"> = {},
+  ): Promise<void> {
+    if (Array.isArray(messages) && messages.length === 0) return;
+    const encoding = () => {
+      check(Array.isArray(messages), NEEDS_PUBLICATIONS);
+      refuseUnknown(options, ["signal"]);
+      return (messages as readonly Publication[]).map((message) => {
+        check(message?.topic !== undefined && !("signal" in message), NEEDS_PUBLICATIONS);
+        const { topic, payload, ...rest } = message;
+        return this.encode(topic, payload, rest);
+      });
+    };
+    await this.publishEncoded(tx, encoding, options.signal);
   }
 
   /**
@@ -178,6 +200,17 @@ export class Tally<Tx = unknown> {
     checkRange("timeoutMs", timeoutMs, 0, 2 ** 30);
     this.closing ??= untraced(() => this.shutDown(timeoutMs));
     await this.closing;
+  }
+
+  private async publishEncoded(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<void> {
+    if (!this.engine) {
+      // The kind of database may not be known yet, and does not matter here.
+      await doomWithoutAnchor(new Session((statement) => this.settings.database.query(tx, statement), false));
+      throw this.notRunning();
+    }
+    const { publisher } = this.engine;
+    check(publisher !== undefined, NEEDS_DATABASE);
+    await publisher.publish(tx, () => encoding().map((message) => this.tracing.create(message)), signal);
   }
 
   /** Refuses a missing key as the broker would, which the modes `test` and `relay` do not ask. */

@@ -33,9 +33,9 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
     private readonly topics: readonly Topic[],
     private readonly problems: Problems,
   ) {
-    const write: Write = async (anchor, message) => {
+    const write: Write = async (anchor, messages) => {
       const markerId = randomId();
-      this.#record({ message, markerId });
+      for (const { derivedFrom: _, ...message } of messages) this.#record({ message, markerId });
       await anchor.insertMarker(markerId);
     };
     this.publisher = database && new Publisher(database, write, problems);

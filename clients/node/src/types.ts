@@ -86,6 +86,13 @@ export interface PublishOptions {
   signal?: AbortSignal;
 }
 
+/** A message for `publishAll`. */
+export interface Publication<Payload = unknown> extends Omit<PublishOptions, "signal"> {
+  topic: string | Topic<Payload>;
+  /** Sent in the topic's format, unless it is a `Uint8Array`. */
+  payload: Exactly<Payload> | Uint8Array;
+}
+
 /** A message that a handler receives. */
 export interface Message<Payload = unknown> {
   /** The same in each delivery. */

@@ -35,7 +35,7 @@ def assert_node_tests_pass(name, cluster, server, **variables):
 def test_the_adapters_and_the_client(database, tmp_path):
     with Cluster.create(tmp_path, node_count=1) as cluster, database() as server:
         cluster.start()
-        for name in ("adapters", "client", "production"):
+        for name in ("adapters", "batches", "client", "production"):
             assert_node_tests_pass(name, cluster, server)
         if database is Postgres:
             assert_node_tests_pass("nestjs", cluster, server)

@@ -47,11 +47,13 @@ export class Tracing {
     return withContext(api, message, span);
   }
 
-  /** Runs the work that stores a transaction's message. */
-  prepare(message: Outgoing, path: "service" | "outbox", store: () => Promise<void>): Promise<void> {
+  /** Runs the work that stores a transaction's messages. Their span has the topic of the first, and links to all. */
+  prepare(messages: readonly Outgoing[], path: "service" | "outbox", store: () => Promise<void>): Promise<void> {
     const api = this.#api;
     if (!api) return store();
-    const span = startSpan(api, "prepare", message, { "messaging.tallymq.delivery_path": path });
+    const links = messages.flatMap((message) => linksOf(api, message));
+    const span = startSpan(api, "prepare", messages[0] as Outgoing, { "messaging.tallymq.delivery_path": path }, links);
+    if (messages.length > 1) span.setAttribute("messaging.batch.message_count", messages.length);
     return runIn(api, span, store);
   }
 
@@ -114,11 +116,12 @@ function startSpan(
   operation: keyof typeof OPERATIONS,
   message: Outgoing | Received,
   attributes?: OpenTelemetry.Attributes,
+  links = linksOf(api, message),
 ): Span {
   const { type, kind } = OPERATIONS[operation];
   return api.trace.getTracer("tallymq").startSpan(`${operation} ${message.topic}`, {
     kind: api.SpanKind[kind],
-    links: linksOf(api, message),
+    links,
     attributes: {
       "messaging.system.name": "tallymq",
       // The earlier name, which many backends still look for.

@@ -11,7 +11,7 @@ export interface Batch {
   /** Names the transaction, or on MySQL its connection. */
   readonly key: string;
   readonly anchored: Promise<Anchor>;
-  /** Call this before each write. Returns whether no other publish needs the anchor. */
+  /** Call this before the last write of each publish. Returns whether no other publish needs the anchor. */
   countWrite(): boolean;
 }
 

@@ -1,12 +1,12 @@
 import { randomUUID } from "node:crypto";
 import type { Broker } from "../broker/broker.js";
 import type { PrepareRequest, Reply } from "../broker/protocol.js";
-import type { Outgoing } from "../common/encoding.js";
 import type { Problems } from "../common/problems.js";
 import type { Settings } from "../common/settings.js";
+import { sizeOf } from "../common/sizes.js";
 import { abortable } from "../common/time.js";
 import { TallyError } from "../errors.js";
-import type { Anchor } from "../tables/anchor.js";
+import type { Anchor, Derived } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
 import { isDuplicateKey } from "../tables/failures.js";
 import { Checks } from "./checks.js";
@@ -58,14 +58,14 @@ export class HalfMessages {
     ]);
   }
 
-  /** Stores a half message, and inserts its marker. */
-  async write(anchor: Anchor, message: Outgoing, derivedFrom: string, signal?: AbortSignal): Promise<void> {
+  /** Stores half messages as one transaction of the broker, and inserts its marker. */
+  async write(anchor: Anchor, messages: Derived[], signal?: AbortSignal): Promise<void> {
     if (this.#watcher.size >= UNDECIDED_MAX) {
       throw new TallyError(`${UNDECIDED_MAX} messages wait for their transactions already.`, { retryable: true });
     }
     const database = await this.home.idOf(anchor);
     const preparedMs = Date.now();
-    const { id, transactionId } = await this.#prepare(message, derivedFrom, database, signal);
+    const { id, transactionId } = await this.#prepare(messages, database, signal);
     try {
       await anchor.insertMarker(id);
     } catch (cause) {
@@ -82,13 +82,13 @@ export class HalfMessages {
     await this.#decisions.flush();
   }
 
-  async #prepare(message: Outgoing, derivedFrom: string, database: string, signal?: AbortSignal) {
+  async #prepare(messages: Derived[], database: string, signal?: AbortSignal) {
     const request = {
       producerGroup: this.settings.service,
       requestId: randomUUID(),
       checkAfterMs: this.settings.checkAfterMs,
       database,
-      messages: [{ ...message, derivedFrom }],
+      messages,
     };
     this.#hasPrepared = true;
     // An open circuit throws here, and leaves nothing to roll back.
@@ -97,7 +97,8 @@ export class HalfMessages {
       return await abortable(call, signal);
     } catch (error) {
       const refusal = error instanceof TallyError && !error.retryable ? error.code : undefined;
-      if (!refusal) this.#abandon(request, call, message.body.length + ABANDONED_BYTES_EACH);
+      const bytes = messages.reduce((sum, message) => sum + sizeOf(message), ABANDONED_BYTES_EACH);
+      if (!refusal) this.#abandon(request, call, bytes);
       throw refusal === "ALREADY_ROLLED_BACK" ? checkedFirst(error) : error;
     }
   }

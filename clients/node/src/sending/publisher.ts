@@ -1,8 +1,9 @@
 import type { Outgoing } from "../common/encoding.js";
 import { describe, type Problems } from "../common/problems.js";
 import { check } from "../common/settings.js";
+import { partsOf } from "../common/sizes.js";
 import { within } from "../common/time.js";
-import { type Anchor, NoTransaction } from "../tables/anchor.js";
+import { type Anchor, type Derived, NoTransaction } from "../tables/anchor.js";
 import type { Database } from "../tables/database.js";
 import { explain, isAborted, isConflict } from "../tables/failures.js";
 import { type Batch, Batches } from "./batches.js";
@@ -10,8 +11,8 @@ import { type Batch, Batches } from "./batches.js";
 /** After this wait, a publish on MySQL asks whether the one before it belongs to an earlier transaction. */
 const PATIENCE_MS = 1_000;
 
-/** Writes a message's row through the anchor. `derivedFrom` is empty outside a handler. */
-export type Write = (anchor: Anchor, message: Outgoing, derivedFrom: string, signal?: AbortSignal) => Promise<void>;
+/** Writes the rows of one part of a publish through the anchor, in one statement. */
+export type Write = (anchor: Anchor, messages: Derived[], signal?: AbortSignal) => Promise<void>;
 
 /** What the publishes of one run of a handler share. */
 export class HandlerRun {
@@ -32,7 +33,7 @@ export class HandlerRun {
 }
 
 interface Publish {
-  readonly message: Promise<Outgoing>;
+  readonly messages: Promise<Outgoing[]>;
   readonly signal: AbortSignal | undefined;
 }
 
@@ -68,20 +69,20 @@ export class Publisher<Tx> {
    * Runs its statements in the caller's async context, where a proxy finds the transaction. The publishes of one
    * transaction are written one after another, so that they keep their order.
    *
-   * @param encoding - throws for a bad message
+   * @param encoding - returns at least one message, and throws for a bad one
    */
-  async publish(tx: Tx, encoding: () => Outgoing, signal?: AbortSignal): Promise<void> {
+  async publish(tx: Tx, encoding: () => Outgoing[], signal?: AbortSignal): Promise<void> {
     check(
       Object(tx) === tx,
       "The first argument of `publish` must be your transaction. To send without one, use `send`.",
     );
     // The payload is encoded now, because the caller may change it while the publish waits.
-    const message = new Promise<Outgoing>((resolve) => resolve(encoding()));
-    message.catch(() => {}); // It is awaited once there is a transaction to fail.
+    const messages = new Promise<Outgoing[]>((resolve) => resolve(encoding()));
+    messages.catch(() => {}); // It is awaited once there is a transaction to fail.
     let failure: Failure | undefined;
     try {
       await this.#batches.join(tx, async (batch) => {
-        const queued = { batch, outcome: this.#writeAfter(this.#last.get(batch.key), batch, { message, signal }) };
+        const queued = { batch, outcome: this.#writeAfter(this.#last.get(batch.key), batch, { messages, signal }) };
         this.#last.set(batch.key, queued);
         failure = await queued.outcome;
         if (this.#last.get(batch.key) === queued) this.#last.delete(batch.key);
@@ -106,10 +107,13 @@ export class Publisher<Tx> {
         const failure = await outcomeOf(previous, anchor);
         if (failure && (failure.isDoomed || run?.failure)) throw failure.error;
       }
-      const message = await publish.message;
-      signal?.throwIfAborted();
-      if (batch.countWrite()) anchor.endWithNextRow();
-      await this.write(anchor, message, run?.derive(message) ?? "", signal);
+      const parts = partsOf(await publish.messages);
+      for (const part of parts) {
+        signal?.throwIfAborted();
+        if (part === parts.at(-1) && batch.countWrite()) anchor.endWithNextRow();
+        const derived = part.map((message) => ({ ...message, derivedFrom: run?.derive(message) ?? "" }));
+        await this.write(anchor, derived, signal);
+      }
       return undefined;
     } catch (cause) {
       return this.#fail(cause, signal, anchor, run);

@@ -2,10 +2,14 @@ import type { Outgoing } from "../common/encoding.js";
 import { TallyError } from "../errors.js";
 import { isSettingMissing } from "./failures.js";
 import { deleteRows } from "./markers.js";
-import { type Fragment, type Session, sql } from "./sql.js";
+import { type Fragment, join, type Session, sql } from "./sql.js";
 
 /** On PostgreSQL, the ids of the transaction's anchors. One setting holds all, because a session never drops a name. */
 export const ANCHORS = sql`current_setting('tallymq.anchors', true)`;
+const RELAY_COLUMNS = sql`topic, message_key, tag, headers, body_bytes, deliver_at`;
+
+/** A message of a transaction. `derivedFrom` is empty outside a handler. */
+export type Derived = Outgoing & { readonly derivedFrom: string };
 
 /** A publish has no transaction, or a rollback has overtaken it. Either way, none of its work is left to commit. */
 export class NoTransaction extends TallyError {
@@ -52,21 +56,26 @@ export class Anchor {
 
   /** Fails if a check has fenced the id. */
   insertMarker(id: string): Promise<void> {
-    return this.#insert(sql`tallymq_txn (txn_id, state, created_ms)`, sql`${this.db.id(id)}, 1, ${this.db.clock}`);
+    const select = sql`SELECT ${this.db.id(id)}, 1, ${this.db.clock} ${this.#condition()}`;
+    return this.#insert(sql`tallymq_txn (txn_id, state, created_ms)`, select);
   }
 
-  /** Inserts a row that `tallymq relay` sends. */
-  insertForRelay(message: Outgoing, derivedFrom: string): Promise<void> {
+  /** Inserts rows that `tallymq relay` sends. Their ids have the order of the messages. */
+  insertForRelay(messages: readonly Derived[]): Promise<void> {
     const { db } = this;
-    const headers = JSON.stringify({ ...message.headers, ...(derivedFrom && { "tallymq-derived": derivedFrom }) });
-    const base64 = message.body.toString("base64");
-    const body = db.isPostgres ? sql`decode(${base64}::text, 'base64')` : sql`FROM_BASE64(${base64})`;
-    // The server converts the time, because drivers assume that the session has the process's time zone.
-    const seconds = sql`NULLIF(${db.number(message.deliveryTimeMs)}, 0) / 1000.0`;
-    const time = db.isPostgres ? sql`to_timestamp(${seconds})` : sql`FROM_UNIXTIME(${seconds})`;
+    const into = sql`tallymq_messages (${RELAY_COLUMNS})`;
+    const rows = messages.map((message) => relayValues(db, message));
+    if (rows.length === 1) return this.#insert(into, sql`SELECT ${rows} ${this.#condition()}`);
+    const numbered = rows.map((row, place) => sql`${db.number(place)}, ${row}`);
+    if (db.isPostgres) {
+      const given = sql`(VALUES ${numbered.map((row) => sql`(${row})`)}) AS given (place, ${RELAY_COLUMNS})`;
+      return this.#insert(into, sql`SELECT ${RELAY_COLUMNS} FROM ${given} ${this.#condition()} ORDER BY place`);
+    }
+    // MySQL and MariaDB spell VALUES differently.
+    const given = sql`WITH given (place, ${RELAY_COLUMNS}) AS (SELECT ${join(numbered, " UNION ALL SELECT ")})`;
     return this.#insert(
-      sql`tallymq_messages (topic, message_key, tag, headers, body_bytes, deliver_at)`,
-      sql`${message.topic}, ${message.key}, ${message.tag}, ${headers}, ${body}, ${time}`,
+      into,
+      sql`${given} SELECT ${RELAY_COLUMNS} FROM given WHERE EXISTS (SELECT 1 ${this.#condition()}) ORDER BY place`,
     );
   }
 
@@ -89,10 +98,11 @@ export class Anchor {
     }
   }
 
-  async #insert(into: Fragment, values: Fragment): Promise<void> {
+  async #insert(into: Fragment, select: Fragment): Promise<void> {
     const { db, id } = this;
-    const insert = sql`INSERT INTO ${into} SELECT ${values} ${this.#condition()}`;
+    const insert = sql`INSERT INTO ${into} ${select}`;
     if (db.isPostgres) {
+      // The condition names no row, so it is evaluated once, before the first row removes the anchor.
       const result = this.#isLastRow ? setAnchors(sql`replace(${ANCHORS}, ${id}::text, '')`) : sql`1`;
       if (!(await db.exists(sql`${insert} RETURNING ${result}`))) throw new NoTransaction();
     } else {
@@ -108,6 +118,17 @@ export class Anchor {
       ? sql`WHERE strpos(${ANCHORS}, ${this.id}::text) > 0`
       : sql`FROM tallymq_txn AS anchor WHERE anchor.txn_id = ${this.id} FOR UPDATE`;
   }
+}
+
+function relayValues(db: Session, message: Derived): Fragment {
+  const { derivedFrom } = message;
+  const headers = JSON.stringify({ ...message.headers, ...(derivedFrom && { "tallymq-derived": derivedFrom }) });
+  const base64 = message.body.toString("base64");
+  const body = db.isPostgres ? sql`decode(${base64}::text, 'base64')` : sql`FROM_BASE64(${base64})`;
+  // The server converts the time, because drivers assume that the session has the process's time zone.
+  const seconds = sql`NULLIF(${db.number(message.deliveryTimeMs)}, 0) / 1000.0`;
+  const time = db.isPostgres ? sql`to_timestamp(${seconds})` : sql`FROM_UNIXTIME(${seconds})`;
+  return sql`${message.topic}, ${message.key}, ${message.tag}, ${headers}, ${body}, ${time}`;
 }
 
 /** Keeps the connection's transaction from committing, if it has one. It works on any database, and never throws. */
