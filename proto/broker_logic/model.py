@@ -47,7 +47,7 @@ class Frame(Struct, frozen=True):
     """Deduplicates retries that have another identity. The batches must name their queues, and a half frame must be a
     coordinator."""
     record_requests: Sequence[Request] = ()
-    """Instead of `request`, one for each record of the only batch. See `txn.messages.request.store_each`."""
+    """Instead of `request`, one for each record, in the frame's order. See `txn.messages.request.store_each`."""
     shipment: Shipment | None = None
     """Set if a relay publishes the frame. See `txn.messages.shipment`."""
 

@@ -40,10 +40,10 @@ def check_record_requests(frame: Frame) -> None:
     """Reject a frame whose requests do not match its records."""
     check_items(len(frame.record_requests), 1, RECORD_REQUESTS_MAX, "record_requests")
     is_alone = frame.request is None and not (isinstance(frame, HalfFrame) and frame.is_cross_shard)
-    if not is_alone or [len(each.record_lengths) for each in frame.batches] != [len(frame.record_requests)]:
-        raise Refused(
-            Error.MALFORMED_REQUEST, "record_requests need a plain frame of one batch, with a record for each"
-        )
+    if not is_alone or sum([len(each.record_lengths) for each in frame.batches]) != len(frame.record_requests):
+        raise Refused(Error.MALFORMED_REQUEST, "record_requests need a plain frame, with a record for each")
+    if len(frame.batches) > 1 and not isinstance(frame, HalfFrame):
+        raise Refused(Error.MALFORMED_REQUEST, "a publish with record_requests has one batch")
     for request in frame.record_requests:
         check_request(request)
 

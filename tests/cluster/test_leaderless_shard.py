@@ -10,6 +10,7 @@ from tallymq import Tally
 from tallymq._transport import nodes
 from tallymq.proto import broker_pb2 as pb
 from tallymq.proto import broker_pb2_grpc
+from tallymq.service.core.simple.placement import queue_of_key
 from tests.support.gateways import running_gateways
 from tests.support.nodes import CALL_S, Cluster
 from tests.support.waiting import wait_for
@@ -36,6 +37,23 @@ def send_through(server, stopped):
     return requests
 
 
+def prepare_through(server, shards, stopped):
+    """Prepare a batch with a key on each shard. Only the transaction on the stopped shard may fail."""
+    keys = {shards[queue_of_key(key, len(shards))]: key for key in map(str, range(100))}
+    request = pb.PrepareBatchRequest()
+    for key in keys.values():
+        request.transactions.add(producer_group="shop", request_id=key, messages=[{"topic": "clicks", "key": key}])
+    with server.channel() as channel:
+        stub = broker_pb2_grpc.BrokerStub(channel)
+
+        def errors():
+            results = stub.PrepareBatch(request, timeout=CALL_S).results
+            return {shard: each.error.name for shard, each in zip(keys, results, strict=True) if each.error.name}
+
+        # A batch that had waited for the election would report OUTCOME_UNKNOWN.
+        wait_for("the other shards' results", lambda: errors() == {stopped: "NOT_LEADER"})
+
+
 def stoppable_shard(cluster, admin):
     """Return a shard, and two nodes whose loss stops no other."""
     voters = {each.status.shard: set(each.voters) for each in admin.list_shards()}
@@ -60,6 +78,8 @@ def test_keyless_messages_avoid_a_shard_until_it_has_a_leader_again(tmp_path):
                 node.kill()
 
             requests = send_through(entry, stopped) + send_through(gateway, stopped)
+            prepare_through(entry, shards, stopped)
+            prepare_through(gateway, shards, stopped)
             used = {shards[tally.publish("clicks", "during").queue] for _ in range(SENDS)}
             assert stopped not in used
 

@@ -45,7 +45,9 @@ def store_each(
     record in a separate frame, and a frame with a single record is deduplicated as in `store_once`.
     """
     requests, identity = command.requests, command.identity
-    if not requests or [batch.count for batch in command.batches] != [len(requests)]:
+    if not requests or sum([batch.count for batch in command.batches]) != len(requests):
+        return Rejection.EMPTY_BATCH
+    if isinstance(command, PublishEach) and len(command.batches) > 1:
         return Rejection.EMPTY_BATCH
     places = [keys.request_key(command.principal, each.id) for each in requests]
     if draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState) is None:
@@ -78,10 +80,13 @@ def _repeat(draft: Draft, known: RequestState) -> RequestRepeated | Rejection:
     assert state is not None, "a request expires with its frame"
     if not state.prepared:
         return RequestRepeated(identity, frame.stored_reply(state, repeated=True), known.record)
-    first = state.batches[0].source.reference
-    half = draft.get(keys.half_key(first.index, first.batch), HalfState)
+    prepared = frame.prepared_reply(state, repeated=True)
+    own = prepared.batches[0]
+    if known.record:
+        own = next(each for each in prepared.batches if known.record < each.first_position + each.count)
+    half = draft.get(keys.half_key(own.index, own.batch), HalfState)
     if half is None:
         return Rejection.HANDLE_EXPIRED
-    if transaction.states_of(half)[TransactionState.ROLLED_BACK] >> known.record & 1:
+    if transaction.states_of(half)[TransactionState.ROLLED_BACK] >> (known.record - own.first_position) & 1:
         return Rejection.ALREADY_ROLLED_BACK
-    return RequestRepeated(identity, frame.prepared_reply(state, repeated=True), known.record)
+    return RequestRepeated(identity, prepared, known.record)

@@ -445,7 +445,7 @@ class FenceSource(BaseCommand, frozen=True, tag=221):
 
 
 class PrepareEach(Prepare, frozen=True, tag=98):
-    """Prepare one batch with a request id for each record, unless any of the request ids is already known."""
+    """Prepare a frame with a request id for each record, unless any of the request ids is already known."""
 
     requests: tuple[Request, ...]
 

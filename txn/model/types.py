@@ -30,7 +30,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 15: purges, the publication times of delayed messages, groups that hold a topic before their first consumer, and a log
   with gaps and sparse copies.
 - 16: the ids of purged delayed messages are stored as runs, which are deleted with their queue.
-- 17: a fencing token for each message of a key in a lease, and postponed messages.
+- 17: a fencing token for each message of a key in a lease, postponed messages, and PrepareEach with several batches.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a

@@ -67,7 +67,7 @@ from tallymq.txn.model.outcomes import (
     Stored,
     StoredBatch,
 )
-from tallymq.txn.model.types import MACHINE_VERSION_13, Batch, Identity, Shipment
+from tallymq.txn.model.types import MACHINE_VERSION_13, MACHINE_VERSION_17, Batch, Identity, Shipment
 
 
 class Frames:
@@ -165,6 +165,8 @@ class Frames:
         if frame.is_cross_shard:
             command = cross_shard_command(self._cluster, shard, frame, command)
         elif frame.record_requests:
+            if len(batches) > 1 and not enable_in_order(self._cluster, shard, MACHINE_VERSION_17):
+                raise Refused(Error.UPGRADE_UNFINISHED, "record_requests for several queues")
             requests = tuple(frame.record_requests)
             command = PrepareEach(identity, frame.producer_group, principal, batches, check_after_ms, requests)
         if self._quotas.table:

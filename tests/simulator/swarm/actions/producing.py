@@ -128,11 +128,19 @@ async def transact_once(client: Client) -> None:
     await _end(client, messages, await _repeated(client, call))
 
 
-async def transact(client: Client, messages: Sequence[Sent], request_id: str = "") -> None:
+@action("request ids", 1, c.PrepareEach)
+async def transact_in_batch(client: Client) -> None:
+    messages = compose(client, 6, client.topic())
+    await asyncio.gather(
+        *(client.attempt(transact(client, [sent], str(sent.number), in_batch=True)) for sent in messages)
+    )
+
+
+async def transact(client: Client, messages: Sequence[Sent], request_id: str = "", *, in_batch: bool = False) -> None:
     """Send messages in one transaction."""
     for sent in messages:
         sent.transaction = messages[0].number
-    arguments = {"request_id": request_id, "check_after_ms": CHECK_AFTER_MS}
+    arguments = {"request_id": request_id, "check_after_ms": CHECK_AFTER_MS, "in_batch": in_batch}
     call = partial(client.simple.prepare, SYSTEM, GROUP, [*map(_message, messages)], **arguments)
     prepared = await (_repeated(client, call) if request_id else call())
     _note_stored(client, messages, prepared.message_ids)
