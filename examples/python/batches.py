@@ -4,12 +4,14 @@ import sqlite3
 import sys
 import threading
 
-from tallymq import Message, Retry, Tally
+from tallymq import Message, Reject, Retry, Tally
 
 
 def credit_all(messages: list[Message], db: sqlite3.Connection) -> None:
     amounts = [(message.json()["amount"], message.json()["to"]) for message in messages]
-    db.executemany("UPDATE account SET balance = balance + ? WHERE id = ?", amounts)
+    cursor = db.executemany("UPDATE account SET balance = balance + ? WHERE id = ?", amounts)
+    if cursor.rowcount < len(amounts):
+        raise Reject("no such account")
 
 
 def main(url: str, database: str) -> None:
