@@ -480,20 +480,22 @@ class GroupTopicSettings(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., settings: _Optional[_Union[GroupSettings, _Mapping]] = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms")
+    __slots__ = ("paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "max_rate_per_hour")
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
     MAX_RATE_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     WHERE_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTERS_KEPT_MS_FIELD_NUMBER: _ClassVar[int]
+    MAX_RATE_PER_HOUR_FIELD_NUMBER: _ClassVar[int]
     paused: bool
     expires_after_ms: int
     max_rate: int
     tags: str
     where: str
     dead_letters_kept_ms: int
-    def __init__(self, paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ...) -> None: ...
+    max_rate_per_hour: int
+    def __init__(self, paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., max_rate_per_hour: _Optional[int] = ...) -> None: ...
 
 class GroupTopicOptions(_message.Message):
     __slots__ = ("topic", "options")

@@ -9,12 +9,14 @@ import re
 import time
 from collections.abc import Mapping
 from datetime import datetime, timedelta
+from typing import Any, NamedTuple
 
 from tallymq.proto import timestamps
 
 DURATION_MS_MAX = 36_525 * 86_400_000
 SIZE_BYTES_MAX = 2**63 - 1
 RATE_MAX = 1_000_000_000
+HOUR_S = 3_600
 TEXT_MAX = 100
 TIME_HINT = 'Write for example "2h ago", "2031-05-06 07:08" (local time), "2031-05-06T07:08:09Z", or Unix seconds.'
 
@@ -99,6 +101,40 @@ def rate(text: str) -> int:
     found = 0 if plain in ("off", "none") else whole_number(plain)
     if found is None or found > RATE_MAX:
         raise ParseError(f"{text!r} is not a whole number of messages per second up to {RATE_MAX:,}, or `off`.")
+    return found
+
+
+class GroupRate(NamedTuple):
+    """A group's rate limit. If `per_hour` is not 0, it is the exact limit, and `per_second` is rounded up."""
+
+    per_second: int
+    per_hour: int = 0
+
+    def fields(self) -> dict[str, Any]:
+        """Return the fields of `GroupOptions` that set this limit."""
+        return {"max_rate": self.per_second, "max_rate_per_hour": self.per_hour}
+
+
+def rate_per_second(per_hour: int) -> int:
+    """Return an hourly rate in messages per second, rounded up."""
+    return -(-per_hour // HOUR_S)
+
+
+def group_rate(text: str) -> GroupRate:
+    """Like `rate`, but also read rates per minute or hour, such as 20/m or 100/hour. Raises ParseError."""
+    number, slash, unit = text.lower().partition("/")
+    period_ms = _UNITS_MS.get(unit.strip()) if slash else _UNITS_MS["s"]
+    count = 0 if number.strip() in ("off", "none") else whole_number(number)
+    if count is None or period_ms is None or not _UNITS_MS["s"] <= period_ms <= _UNITS_MS["h"]:
+        raise ParseError(
+            f"{text!r} is not a whole number of messages per second, minute or hour, such as 500, 20/m or 100/h, "
+            "or `off`."
+        )
+    per_hour = count * _UNITS_MS["h"] // period_ms
+    is_whole = per_hour % HOUR_S == 0
+    found = GroupRate(rate_per_second(per_hour), 0 if is_whole else per_hour)
+    if max(found) > RATE_MAX:
+        raise ParseError(f"{text!r} is too high. Give a whole number of messages per second up to {RATE_MAX:,}.")
     return found
 
 

@@ -1072,7 +1072,7 @@ class PutTopicPolicy(_message.Message):
     def __init__(self, name: _Optional[str] = ..., policy: _Optional[_Union[TopicPolicy, _Mapping]] = ..., remove: bool = ...) -> None: ...
 
 class GroupOptions(_message.Message):
-    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages")
+    __slots__ = ("topic", "paused", "expires_after_ms", "max_rate", "tags", "where", "dead_letters_kept_ms", "holds_messages", "max_rate_per_hour")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     PAUSED_FIELD_NUMBER: _ClassVar[int]
     EXPIRES_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
@@ -1081,6 +1081,7 @@ class GroupOptions(_message.Message):
     WHERE_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTERS_KEPT_MS_FIELD_NUMBER: _ClassVar[int]
     HOLDS_MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    MAX_RATE_PER_HOUR_FIELD_NUMBER: _ClassVar[int]
     topic: str
     paused: bool
     expires_after_ms: int
@@ -1089,7 +1090,8 @@ class GroupOptions(_message.Message):
     where: str
     dead_letters_kept_ms: int
     holds_messages: bool
-    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ...) -> None: ...
+    max_rate_per_hour: int
+    def __init__(self, topic: _Optional[str] = ..., paused: bool = ..., expires_after_ms: _Optional[int] = ..., max_rate: _Optional[int] = ..., tags: _Optional[str] = ..., where: _Optional[str] = ..., dead_letters_kept_ms: _Optional[int] = ..., holds_messages: bool = ..., max_rate_per_hour: _Optional[int] = ...) -> None: ...
 
 class UpdateGroup(_message.Message):
     __slots__ = ("name", "options", "changed")

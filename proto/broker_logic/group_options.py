@@ -11,6 +11,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, filter_of
 from tallymq.proto.broker_logic.limits import RATE_MAX
 from tallymq.proto.broker_logic.validation import check_name, check_optional_name, check_range
+from tallymq.proto.parsing import rate_per_second
 from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions
@@ -25,6 +26,11 @@ def update_of(request: pb.UpdateGroupRequest) -> UpdateGroup:
     given = {field.name: value for field, value in request.options.ListFields()}
     stated = filter_of(given.get("tags", ""), given.get("where", "")) or Filter()
     given |= {name: text for name, text in asdict(stated).items() if name in given}
+    if per_hour := request.options.max_rate_per_hour:
+        given.setdefault("max_rate", rate_per_second(per_hour))
+    elif "max_rate" in given:
+        # That clears the hourly rate anyway, and nodes before 0.7.0 accept the command without it.
+        given.pop("max_rate_per_hour", None)
     return UpdateGroup(request.name, GroupOptions(request.topic, **given), tuple(given))
 
 
@@ -43,6 +49,9 @@ def check_update(update: UpdateGroup) -> None:
     check_range(options.expires_after_ms, EXPIRES_AFTER_MS_MIN, EXPIRES_AFTER_MS_MAX, "expires_after_ms", zero=True)
     check_range(options.dead_letters_kept_ms, KEPT_MS_MIN, KEPT_MS_MAX, "dead_letters_kept_ms", zero=True)
     check_range(options.max_rate, 0, RATE_MAX, "max_rate")
+    check_range(options.max_rate_per_hour, 0, RATE_MAX, "max_rate_per_hour")
+    if options.max_rate_per_hour and options.max_rate != rate_per_second(options.max_rate_per_hour):
+        raise Refused(Error.OUT_OF_RANGE, "max_rate and max_rate_per_hour are different rates; give only one")
     if options.topic and "expires_after_ms" in update.changed:
         raise Refused(Error.OUT_OF_RANGE, "expires_after_ms applies to the whole group, so the topic must be empty")
     if not options.topic and {"tags", "where"} & {*update.changed}:

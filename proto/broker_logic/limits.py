@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from tallymq.proto.broker_logic.errors import Error, Refused
+from tallymq.proto.parsing import HOUR_S
 from tallymq.txn.model.answers import GroupInfo, TopicInfo
 
 RATE_MAX = 1_000_000_000
@@ -23,15 +24,15 @@ class Buckets:
     """
 
     def __init__(self) -> None:
-        self._empty_s: dict[tuple[Hashable, int], float] = {}
+        self._empty_s: dict[tuple[Hashable, float], float] = {}
         """When each bucket was, or will be, at zero tokens."""
         self._prune_size = PRUNE_SIZE_MIN
 
-    def credit_s(self, key: Hashable, rate: int, now_s: float) -> float:
+    def credit_s(self, key: Hashable, rate: float, now_s: float) -> float:
         """Return a bucket's tokens, as the time in which they accrue. It is negative for a debt."""
         return min(BURST_S, now_s - self._empty_s.get((key, rate), now_s - BURST_S))
 
-    def take(self, key: Hashable, rate: int, share: float, messages: int, now_s: float) -> None:
+    def take(self, key: Hashable, rate: float, share: float, messages: int, now_s: float) -> None:
         """Take the tokens for some messages. A negative number gives them back."""
         self._empty_s[key, rate] = now_s - self.credit_s(key, rate, now_s) + messages / (rate * share)
         if len(self._empty_s) > self._prune_size:
@@ -61,7 +62,7 @@ class TopicLimits:
             self._buckets.take(topic.topic_id, topic.options.max_rate, share, messages, now_s)
 
 
-Rates = tuple[tuple[tuple[str, str], int], ...]
+Rates = tuple[tuple[tuple[str, str], float], ...]
 """The limits on a group's deliveries from a topic. Each has a key, (group, topic or ""), and messages per second."""
 
 
@@ -70,7 +71,7 @@ def rates_of(group: GroupInfo | None, topic: str) -> Rates:
     if group is None:
         return ()
     options = (each for each in group.options if each.max_rate and each.topic in ("", topic))
-    return tuple(((group.name, each.topic), each.max_rate) for each in options)
+    return tuple(((group.name, each.topic), each.max_rate_per_hour / HOUR_S or each.max_rate) for each in options)
 
 
 class GroupLimits:
@@ -85,6 +86,7 @@ class GroupLimits:
         least_s = min(credit_s for credit_s, _ in found)
         if least_s <= 0:
             return 0, min(max(RETRY_MS_MIN / 1_000, -least_s), BURST_S)
+        # One message may go into debt, because a bucket never holds a whole token at less than one per second.
         return max(1, min(int(credit_s * rate * share) for credit_s, rate in found)), 0.0
 
     def count(self, rates: Rates, share: float, messages: int, now_s: float) -> None:

@@ -17,7 +17,7 @@ in every later format without change, so no data is migrated.
 - 13: gaps between the log's segments, sparse copies and provisional cursors (version 15). An older version would take
   the first two for damage, and the cursors for positions.
 - 14: runs of purged ids (version 16), whose timer an older version does not know.
-- 15: postponed messages (version 17), whose timers an older version would lose.
+- 15: postponed messages and hourly rates (version 17). An older version would lose the timers, and exceed the rates.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery ends at the newest format.
 """

@@ -35,8 +35,10 @@ def duration_text(duration_ms: int) -> str:
     return "".join(parts[:2])
 
 
-def show_rate(value: object) -> str:
-    """Return the rate limit that a column holds, for people."""
+def show_rate(value: object, per_hour: int = 0) -> str:
+    """Return the rate limit that a column holds, for people. A group's hourly rate overrides its rate per second."""
+    if per_hour:
+        return f"{per_hour:,}/h" if per_hour % 60 else f"{per_hour // 60:,}/m"
     return f"{value:,}/s" if value else "no limit"
 
 

@@ -82,7 +82,12 @@ class ExtendedAdmin(Admin):
 
     @operation
     async def change_group(self, name: str, changes: Mapping[str, Any], *, create: bool) -> GroupStatus:
-        """Set single fields of GroupSettings and GroupOptions, perhaps on one `topic`. None keeps a field."""
+        """Set single fields of GroupSettings and GroupOptions, perhaps on one `topic`. None keeps a field.
+
+        The value of `max_rate` is a `GroupRate`.
+        """
+        if (rate := changes.get("max_rate")) is not None:
+            changes = {**changes, **rate.fields()}
         request = pb.UpdateGroupRequest(name=name, topic=changes.get("topic"), create=create)
         for part in (request.settings, request.options):
             for field in part.DESCRIPTOR.fields:

@@ -21,6 +21,7 @@ from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq._transport.channel import Reply
 from tallymq.admin import results
 from tallymq.admin._calls import Awaited, Blocking, built, check_count, operation
+from tallymq.admin._group_rates import confirm_hourly_rate, rate_options
 from tallymq.admin._nodes import PAGE
 from tallymq.admin.access import AccessOperations
 from tallymq.admin.audit import AuditOperations
@@ -286,7 +287,7 @@ class Operations(
         paused: bool | None = None,
         expire_after: Duration | Literal["never"] | None = None,
         keep_dead_letters: Duration | Literal["forever", "default"] | None = None,
-        max_rate: int | None = None,
+        max_rate: int | str | None = None,
         timeout_s: float | None = None,
     ) -> Group:
         """Create a consumer group. If it exists, apply the settings that are given and keep the others.
@@ -299,7 +300,7 @@ class Operations(
             paused: True stops new deliveries, and False resumes them. Consumers stay connected and can acknowledge.
             expire_after: Delete the group once it has had no consumer for this long (at least a minute), or "never".
             keep_dead_letters: How long all its dead letters are kept (at least a minute), "forever" or "default".
-            max_rate: The most messages that the cluster delivers to the group per second; 0 removes the limit.
+            max_rate: The most deliveries to the group per second, or a rate such as "20/m"; 0 removes the limit.
             timeout_s: Overrides the client's timeout.
 
         Returns:
@@ -333,7 +334,7 @@ class Operations(
         paused: bool | None = None,
         expire_after: Duration | Literal["never"] | None = None,
         keep_dead_letters: Duration | Literal["forever", "default"] | None = None,
-        max_rate: int | None = None,
+        max_rate: int | str | None = None,
         tags: str | None = None,
         where: str | None = None,
         timeout_s: float | None = None,
@@ -348,7 +349,7 @@ class Operations(
             paused: True stops new deliveries, and False resumes them. Consumers stay connected and can acknowledge.
             expire_after: Delete the group once it has had no consumer for this long (at least a minute), or "never".
             keep_dead_letters: How long all its dead letters are kept (at least a minute), "forever" or "default".
-            max_rate: The most messages that the cluster delivers to the group per second; 0 removes the limit.
+            max_rate: The most deliveries to the group per second, or a rate such as "20/m"; 0 removes the limit.
             tags: With `topic`: deliver only messages with one of these tags, as in "a || b"; "*" for any.
             where: With `topic`: deliver only messages whose headers meet this SQL-92 condition; "" for all.
             timeout_s: Overrides the client's timeout.
@@ -549,7 +550,8 @@ class Operations(
         return results.group_of((await self._change_group(request, timeout_s)).group)
 
     async def _change_group(self, request: pb.UpdateGroupRequest, timeout_s: float | None) -> pb.UpdateGroupReply:
-        reply = await self._call(request, pb.UpdateGroupReply, timeout_s)
+        call = self._call(request, pb.UpdateGroupReply, timeout_s)
+        reply = await (confirm_hourly_rate(request, call) if request.options.max_rate_per_hour else call)
         if request.create and request.topic and request.topic not in reply.group.held_topics:
             log.warning(
                 "Group %s holds no messages of %s before its first consumer starts: a server runs a version before "
@@ -625,10 +627,13 @@ def _set_limits(message: pb.UpdateTopicRequest | pb.GroupOptions, paused: bool |
 
 
 def _group_options(
-    paused: bool | None, expire_after: Duration | None, keep_dead_letters: Duration | None, max_rate: int | None
+    paused: bool | None, expire_after: Duration | None, keep_dead_letters: Duration | None, max_rate: int | str | None
 ) -> pb.GroupOptions:
     """Validate the given options. Those that were not given are absent."""
     options = pb.GroupOptions()
+    if isinstance(max_rate, str):
+        options = rate_options(max_rate)
+        max_rate = options.max_rate
     _set_limits(options, paused, max_rate)
     if expire_after == "never":
         options.expires_after_ms = 0

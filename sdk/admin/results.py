@@ -167,10 +167,11 @@ class GroupOptions:
     Attributes:
         paused: Whether new deliveries are stopped.
         expire_after: How long the group lasts without consumers; None if it never expires.
-        max_rate: The most messages delivered per second; None for no limit.
+        max_rate: The most messages delivered per second, rounded up; None for no limit.
         tags: The tags of the filter on a topic; empty for any.
         where: Its condition on headers; empty for none.
         keep_dead_letters: How long dead letters are kept, where 100 years stand for ever; None for the default.
+        max_rate_per_hour: The exact limit for a rate such as "20/m"; None if `max_rate` is exact.
 
     Example:
         options = tally.admin.describe_group("bank-b").group.options
@@ -183,6 +184,7 @@ class GroupOptions:
     tags: str = ""
     where: str = ""
     keep_dead_letters: timedelta | None = None
+    max_rate_per_hour: int | None = None
 
 
 @result
@@ -221,7 +223,7 @@ class GroupQueue:
         next_offset: The first offset that was never delivered.
         end_offset: The offset that the next visible message will get.
         leased: Messages that consumers hold now.
-        waiting: Messages that wait for another attempt.
+        waiting: Messages that wait for another attempt, or are postponed.
         behind: Messages that wait for an earlier message of their key.
         dead_letters: Messages that the group gave up on.
 
@@ -462,6 +464,7 @@ def _group_options_of(options: pb.GroupOptions) -> GroupOptions:
         paused=options.paused,
         expire_after=timedelta(milliseconds=options.expires_after_ms) or None,
         max_rate=options.max_rate or None,
+        max_rate_per_hour=options.max_rate_per_hour or None,
         tags=options.tags,
         where=options.where,
         keep_dead_letters=timedelta(milliseconds=options.dead_letters_kept_ms) or None,

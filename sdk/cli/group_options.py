@@ -12,7 +12,7 @@ from tallymq.admin import GroupOptions
 from tallymq.admin.operations import EXPIRES_AFTER_MS_MIN, FOREVER_MS
 from tallymq.cli.command import parameters
 from tallymq.cli.printer import Column, Item, item_of, renamed
-from tallymq.cli.values import duration_between, rate, valid_text
+from tallymq.cli.values import duration_between, group_rate, valid_text
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -47,7 +47,7 @@ group_flags = parameters(
     _duration_flag("--backoff-min", "backoff_ms_min", _backoff, "The wait before the second attempt."),
     _duration_flag("--backoff-max", "backoff_ms_max", _backoff, "The longest wait between attempts."),
     click.option("--pause/--resume", "paused", default=None, help="Stop or resume deliveries."),
-    click.option("--max-rate", type=rate, metavar="N", help="Deliver at most N messages per second, or `off`."),
+    click.option("--max-rate", type=group_rate, metavar="N", help="Deliveries per second, or N/m, N/h or `off`."),
     _duration_flag(
         "--expire-after", "expires_after_ms", _expiry, "Delete it after so long without consumers, or `never`."
     ),
@@ -71,7 +71,7 @@ group_flags = parameters(
 
 OPTION_COLUMNS = (
     Column("PAUSED", "paused"),
-    Column("MAX RATE", "max_rate", show_rate),
+    Column("MAX RATE", "max_rate", show_rate, more_keys=("max_rate_per_hour",)),
     Column("EXPIRES AFTER", "expires_after_ms", lambda ms: duration_text(ms) if ms and isinstance(ms, int) else "-"),
     Column("KEEPS DEAD LETTERS", "dead_letters_kept_ms", _kept_text),
 )

@@ -63,8 +63,14 @@ class Column:
 
     title: str
     key: str
-    show: Callable[[object], str] = show
+    show: Callable[..., str] = show
     right: bool = False
+    more_keys: tuple[str, ...] = ()
+    """Further parts of the item that `show` takes."""
+
+    def text(self, item: Item) -> str:
+        """Return what this column shows of an item."""
+        return self.show(item.get(self.key), *map(item.get, self.more_keys))
 
 
 class Printer:
@@ -109,7 +115,7 @@ class Printer:
         """Print one thing for people, a line for each column."""
         width = max(len(column.title) for column in columns) + 1
         for column in columns:
-            self._write(f"{column.title + ':':<{width}} {column.show(item.get(column.key))}")
+            self._write(f"{column.title + ':':<{width}} {column.text(item)}")
 
     def table(self, items: Sequence[Item], columns: Sequence[Column]) -> None:
         """Print a table for people: with lines on a terminal, unless it is very long, else plain columns, never cut."""
@@ -117,7 +123,7 @@ class Printer:
         from rich.cells import cell_len
         from rich.console import Console
 
-        rows = [[column.show(item.get(column.key)) for column in columns] for item in items]
+        rows = [[column.text(item) for column in columns] for item in items]
         widths = [
             max(cell_len(cell) for cell in cells) for cells in zip((c.title for c in columns), *rows, strict=True)
         ]

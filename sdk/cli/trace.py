@@ -26,7 +26,7 @@ _STATES = {
     "visible": "visible since {time}",
     "expired": "removed by retention or a purge, except as a dead letter",
 }
-_TIMES = {"in_flight": "leased until", "retrying": "due", "dead": "since"}
+_TIMES = {"waiting": "due", "in_flight": "leased until", "retrying": "due", "dead": "since"}
 _OVERTAKEN = {"yes": "overtaken", "unknown": "may be overtaken"}
 
 

@@ -13,7 +13,7 @@ from tallymq.admin import Webhook, new_webhook_secret
 from tallymq.cli.command import Group, Run, delete_each, parameters, pass_run, yes_option
 from tallymq.cli.failure import after_change
 from tallymq.cli.printer import Column, Item, item_of
-from tallymq.cli.values import duration, length, rate, show_duration, start_position, timeout, valid_text
+from tallymq.cli.values import duration, group_rate, length, show_duration, start_position, timeout, valid_text
 
 SECRET_FILE_BYTES_MAX = 1_024
 
@@ -48,7 +48,7 @@ _limits = parameters(
     click.option(
         "--request-timeout", "timeout_ms", type=timeout, metavar="DURATION", help="100ms to 2m; 15s at first."
     ),
-    click.option("--max-rate", type=rate, metavar="N", help="The group's messages per second, or `off`."),
+    click.option("--max-rate", type=group_rate, metavar="N", help="Deliveries per second, or N/m, N/h or `off`."),
     click.option(
         "--attempts", "attempts_max", type=click.IntRange(1, 1000), help="The group's deliveries before a dead letter."
     ),

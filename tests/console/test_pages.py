@@ -175,9 +175,9 @@ def test_a_group_is_watched_paused_limited_reset_and_deleted(console, api):
     console.click("Resume")
     console.click("Resume deliveries")
     console.click("Limit", console.row("events").first)
-    console.fill(rate_limit="500/s")
+    console.fill(rate_limit="20/m")
     console.click("Apply")
-    console.shows("at most 500/s")
+    console.shows("at most 20/m")
 
     console.click("Reset")
     console.fill(to="time", time="1h ago")

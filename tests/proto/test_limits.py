@@ -365,6 +365,7 @@ RANGES = {
     "GroupOptions.dead_letters_kept_ms": (group_options.KEPT_MS_MIN, group_options.KEPT_MS_MAX),
     "GroupOptions.expires_after_ms": (group_options.EXPIRES_AFTER_MS_MIN, group_options.EXPIRES_AFTER_MS_MAX),
     "GroupOptions.max_rate": (0, RATE_MAX),
+    "GroupOptions.max_rate_per_hour": (0, RATE_MAX),
     "TopicSettings.max_rate": (0, RATE_MAX),
     **{f"Quotas.{name}": (0, high) for name, high in quotas.MAXIMA.items()},
     **{f"{each}.concurrency": (0, webhooks.CONCURRENCY_MAX) for each in OF_WEBHOOKS},

@@ -64,3 +64,17 @@ def test_what_is_no_duration_is_rejected(text: str) -> None:
 def test_what_is_no_size_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter, match=r"not a size|more than|thousands separator"):
         values.size(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "per_second", "per_hour"),
+    [("5,000", 5_000, 0), ("7/s", 7, 0), (" Off ", 0, 0), ("120/m", 2, 0), ("90 / Min", 2, 5_400), ("1/hour", 1, 1)],
+)
+def test_a_groups_rate_is_hourly_only_if_it_is_no_whole_number_per_second(text, per_second, per_hour) -> None:
+    assert parsing.group_rate(text) == parsing.GroupRate(per_second, per_hour)
+
+
+@pytest.mark.parametrize("text", ["", "0.5", "-1/m", "20/", "/m", "20/ms", "20/d", "1/5m", "1000000001", "99999999/m"])
+def test_a_bad_rate_of_a_group_is_rejected(text: str) -> None:
+    with pytest.raises(parsing.ParseError, match="whole number of messages"):
+        parsing.group_rate(text)

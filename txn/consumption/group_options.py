@@ -26,6 +26,9 @@ def update(draft: Draft, command: UpdateGroup) -> Done | Rejection:
     topic = command.options.topic
     before = options_of(group, topic)
     after = replace(before, **{name: getattr(command.options, name) for name in command.changed})
+    if "max_rate" in command.changed:
+        # Both fields are one limit, which a client that knows only `max_rate` must be able to replace.
+        after = replace(after, max_rate_per_hour=command.options.max_rate_per_hour)
     if after == before:
         return Done()
     options = [each for each in group.options if each.topic != topic]

@@ -30,7 +30,8 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
 - 15: purges, the publication times of delayed messages, groups that hold a topic before their first consumer, and a log
   with gaps and sparse copies.
 - 16: the ids of purged delayed messages are stored as runs, which are deleted with their queue.
-- 17: a fencing token for each message of a key in a lease, postponed messages, and PrepareEach with several batches.
+- 17: a fencing token for each message of a key in a lease, postponed messages, hourly rates, and PrepareEach with
+  several batches.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
@@ -142,6 +143,8 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """How long dead letters are kept. With 0, the option of the whole group applies, or else the cluster's setting."""
     holds_messages: bool = False
     """The group was created for this topic; see `consumption.provisional`. Clients see it as `Group.held_topics`."""
+    max_rate_per_hour: int = 0
+    """If not 0, the exact limit, of which `max_rate` is the rate per second, rounded up."""
 
 
 class Reset(Struct, frozen=True):

@@ -164,6 +164,7 @@ TABLE = (
     Since(15, GroupOptions, "holds_messages"),
     Since(17, c.Lease, "reserves_tokens"),
     Since(17, c.Release, "delay_ms"),
+    Since(17, GroupOptions, "max_rate_per_hour"),
     Since(17, c.PrepareEach, when=lambda command: len(command.batches) > 1),
 )
 

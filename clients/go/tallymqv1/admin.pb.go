@@ -2577,8 +2577,12 @@ type GroupOptions struct {
 	// How long dead letters are kept, also those of transactions. The maximum means for ever; 0 = as for the whole group,
 	// or else the cluster. [ms, 0 or 60,000 to 3,153,600,000,000]
 	DeadLettersKeptMs *uint64 `protobuf:"varint,6,opt,name=dead_letters_kept_ms,json=deadLettersKeptMs,proto3,oneof" json:"dead_letters_kept_ms,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// If not 0, the exact limit, for rates such as 20 a minute. max_rate is then this rate per second, rounded up, and
+	// setting max_rate alone clears it. A server before 0.7.0 ignores it, so send both and look for it in the reply.
+	// [messages, 0 to 1,000,000,000]
+	MaxRatePerHour *uint32 `protobuf:"varint,7,opt,name=max_rate_per_hour,json=maxRatePerHour,proto3,oneof" json:"max_rate_per_hour,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *GroupOptions) Reset() {
@@ -2653,6 +2657,13 @@ func (x *GroupOptions) GetDeadLettersKeptMs() uint64 {
 	return 0
 }
 
+func (x *GroupOptions) GetMaxRatePerHour() uint32 {
+	if x != nil && x.MaxRatePerHour != nil {
+		return *x.MaxRatePerHour
+	}
+	return 0
+}
+
 // A group's options on one topic. They apply in addition to those of the whole group.
 type GroupTopicOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2723,7 +2734,7 @@ type GroupQueue struct {
 	EndOffset uint64 `protobuf:"varint,5,opt,name=end_offset,json=endOffset,proto3" json:"end_offset,omitempty"`
 	// Messages leased now. [messages, 0 to 2^63 - 1]
 	Leased uint64 `protobuf:"varint,6,opt,name=leased,proto3" json:"leased,omitempty"`
-	// Messages waiting for another attempt. [messages, 0 to 2^63 - 1]
+	// Messages waiting for another attempt, or postponed. [messages, 0 to 2^63 - 1]
 	Waiting uint64 `protobuf:"varint,7,opt,name=waiting,proto3" json:"waiting,omitempty"`
 	// Dead letters. [messages, 0 to 2^63 - 1]
 	DeadLetters uint64 `protobuf:"varint,8,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
@@ -5209,7 +5220,7 @@ type TracedDelivery struct {
 	State DeliveryState `protobuf:"varint,2,opt,name=state,proto3,enum=tallymq.v1.DeliveryState" json:"state,omitempty"`
 	// The deliveries of a message that is in flight, retrying or dead. [attempts, 0 to 1,000]
 	Attempts uint32 `protobuf:"varint,3,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// When its lease ends, its retry is due or it died; otherwise 0. [Unix ms, 0 to 2^63 - 1]
+	// When its lease ends, it is due again or it died; otherwise 0. [Unix ms, 0 to 2^63 - 1]
 	TimeMs int64 `protobuf:"varint,4,opt,name=time_ms,json=timeMs,proto3" json:"time_ms,omitempty"`
 	// Why its last attempt failed, if that is recorded. [text, 0 to 1,024 bytes]
 	Error string `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`
@@ -18738,20 +18749,22 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"heldTopics\"a\n" +
 	"\x12GroupTopicSettings\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x125\n" +
-	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\"\xbd\x02\n" +
+	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\"\x83\x03\n" +
 	"\fGroupOptions\x12\x1b\n" +
 	"\x06paused\x18\x01 \x01(\bH\x00R\x06paused\x88\x01\x01\x12-\n" +
 	"\x10expires_after_ms\x18\x02 \x01(\x04H\x01R\x0eexpiresAfterMs\x88\x01\x01\x12\x1e\n" +
 	"\bmax_rate\x18\x03 \x01(\rH\x02R\amaxRate\x88\x01\x01\x12\x17\n" +
 	"\x04tags\x18\x04 \x01(\tH\x03R\x04tags\x88\x01\x01\x12\x19\n" +
 	"\x05where\x18\x05 \x01(\tH\x04R\x05where\x88\x01\x01\x124\n" +
-	"\x14dead_letters_kept_ms\x18\x06 \x01(\x04H\x05R\x11deadLettersKeptMs\x88\x01\x01B\t\n" +
+	"\x14dead_letters_kept_ms\x18\x06 \x01(\x04H\x05R\x11deadLettersKeptMs\x88\x01\x01\x12.\n" +
+	"\x11max_rate_per_hour\x18\a \x01(\rH\x06R\x0emaxRatePerHour\x88\x01\x01B\t\n" +
 	"\a_pausedB\x13\n" +
 	"\x11_expires_after_msB\v\n" +
 	"\t_max_rateB\a\n" +
 	"\x05_tagsB\b\n" +
 	"\x06_whereB\x17\n" +
-	"\x15_dead_letters_kept_ms\"]\n" +
+	"\x15_dead_letters_kept_msB\x14\n" +
+	"\x12_max_rate_per_hour\"]\n" +
 	"\x11GroupTopicOptions\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x122\n" +
 	"\aoptions\x18\x02 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\"\x88\x02\n" +

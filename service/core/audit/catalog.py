@@ -23,7 +23,7 @@ RECORDED = frozenset(
         *("server", "address", "protocol", "user", "tenant", "client_id"),
         *("queue_count", "retention_ms", "retention_bytes", "ordered_by_key", "priority", "dedup_window_ms"),
         *("topic_class", "max_rate", "paused", "attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max"),
-        *("dead_letters_kept_ms", "session_id", "tenant"),
+        *("dead_letters_kept_ms", "max_rate_per_hour", "session_id", "tenant"),
         *("expires_after_ms", "tags", "where", "changed", "create", "to", "time_ms", "offset", "reapply", "spread"),
         *("url", "checks", "concurrency", "timeout_ms", "overlap_ms", "start_at_latest", "start_at_ms"),
         *("until_time_ms", "message_id", "transaction_id", "commit", "token_lifetime_ms"),

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from statistics import fmean
 from typing import Literal, NamedTuple
 
-from tallymq._base.formats import counted
+from tallymq._base.formats import counted, show_rate
 from tallymq._cluster.health import GROUP_BEHIND_MS_MAX
 from tallymq._cluster.survey import Survey
 from tallymq.proto import admin_pb2 as pb
@@ -177,7 +177,8 @@ class _Reported:
                 yield Condition("warn", f"Paused{where}")
             if each.max_rate:
                 group.limited_on = each.topic
-                yield Condition("info", f"Throttled to {each.max_rate:,}/s{where}", spreads=False)
+                rate = show_rate(each.max_rate, each.max_rate_per_hour)
+                yield Condition("info", f"Throttled to {rate}{where}", spreads=False)
         if (lag_ms := self._lag_ms.get(group.name, 0)) >= BEHIND_MS_MIN:
             yield Condition("bad" if lag_ms > GROUP_BEHIND_MS_MAX else "warn", f"Behind by {age_text(lag_ms)}")
         if dead_letters := sum(self._rates.dead_letters[pair] for pair in pairs):

@@ -40,6 +40,22 @@ def test_a_groups_rate_covers_all_topics_and_a_topics_rate_applies_in_addition()
     assert found.allowance(on_a, 1, 0) == (5, 0)
 
 
+@pytest.mark.parametrize("shares", [(1,), (0.5, 0.25, 0.25)])
+def test_the_leaders_together_exceed_a_slow_rate_by_at_most_one_message_each(shares):
+    group = GroupInfo("g", 1, 1, 1, 1, options=(GroupOptions(max_rate=1, max_rate_per_hour=1_200),))
+    rates = limits.rates_of(group, "t")
+    delivered = 0
+    for share in shares:
+        leader = limits.GroupLimits()
+        now_s = 0.0
+        while now_s < 600:
+            count, wait_s = leader.allowance(rates, share, now_s)
+            leader.count(rates, share, count, now_s)
+            delivered += count
+            now_s += wait_s
+    assert 200 <= delivered <= 200 + len(shares)
+
+
 def test_the_time_to_drain_follows_the_recent_trend():
     estimator = DrainEstimator()
 

@@ -164,6 +164,25 @@ async def test_a_long_poll_through_a_gateway_gets_a_groups_rate(instant, tally, 
         assert await waiting == 5
 
 
+async def test_a_rate_per_minute_holds_over_all_queues_until_another_rate_replaces_it(instant, tally, monkeypatch):
+    now_s = [0.0]
+    monkeypatch.setattr(pacing, "monotonic", lambda: now_s[0])
+    await tally.admin.create_topic("calls", queues=4)
+    messages = [broker_pb2.Message(topic="calls", key=str(key)) for key in range(40)]
+    await instant.simple.Send(broker_pb2.SendRequest(messages=messages), timeout=SECONDS)
+    assert (await tally.admin.create_group("g", max_rate="20/m")).options.max_rate == 1
+    assert (await tally.admin.update_group("g", paused=False)).options.max_rate_per_hour == 1_200
+    counts = []
+    for _ in range(7):
+        counts.append(sum(await asyncio.gather(*(fetched(instant, "calls", records_max=9) for _ in range(2)))))
+        now_s[0] += 1
+    assert counts == [1, 0, 0, 1, 0, 0, 1]
+
+    conflicting = admin_pb2.UpdateGroupRequest(name="g", options={"max_rate": 5, "max_rate_per_hour": 1_200})
+    assert error_info(await failure(instant.admin.UpdateGroup(conflicting))).reason == "OUT_OF_RANGE"
+    assert (await tally.admin.update_group("g", max_rate=0)).options.max_rate_per_hour is None
+
+
 async def test_a_topic_on_hold_cannot_fill_the_sdks_send_buffer(instant, tally, monkeypatch):
     monkeypatch.setattr("tallymq._produce.engine.HELD_ITEMS_MAX", 4)
     monkeypatch.setattr(admission, "SHED_RETRY_MS", 30_000)

@@ -145,16 +145,17 @@ async def _pause(paused: bool, visit: Visit) -> Done:
 async def _ask_limit(visit: Visit) -> Prompt:
     group = (await get_group(visit)).group
     by_topic = {"": group.options} | {each.topic: each.options for each in group.topic_options}
-    now = by_topic.get(visit.text("topic"), pb.GroupOptions()).max_rate or "off"
-    field = Field("rate_limit", "Rate limit", now, "Deliveries per second to all consumers, or off.", required=True)
+    options = by_topic.get(visit.text("topic"), pb.GroupOptions())
+    now = show_rate(options.max_rate, options.max_rate_per_hour) if options.max_rate else "off"
+    field = Field("rate_limit", "Rate limit", now, "Deliveries to all consumers: 500/s, 20/m or off.", required=True)
     hidden = visit.kept("name", "topic")
     return Prompt(f"Limit the rate of {_subject(visit)}", "Apply", _address(visit), fields=[field], hidden=hidden)
 
 
 async def _limit(visit: Visit) -> Done:
-    rate = visit.parsed("rate_limit", parsing.rate, 0)
-    message = f"The rate of {_subject(visit)} is set to {show_rate(rate)}."
-    return await _set_options(visit, pb.GroupOptions(max_rate=rate), message)
+    rate = visit.parsed("rate_limit", parsing.group_rate, parsing.GroupRate(0))
+    message = f"The rate of {_subject(visit)} is set to {show_rate(rate.per_second, rate.per_hour)}."
+    return await _set_options(visit, pb.GroupOptions(**rate.fields()), message)
 
 
 def _reset_request(visit: Visit, *, dry_run: bool) -> pb.ResetGroupRequest:
