@@ -96,7 +96,7 @@ class Host:
         self._failure: ShardStopped | None = None
         self._full: DiskFull | None = None
         self._space_policy = SpacePolicy(settings)
-        self._settling = SpaceStatus(settings.election_ms_max, settings.heartbeat_ms)
+        self._space_status = SpaceStatus(settings.election_ms_max, settings.heartbeat_ms)
         self._free_bytes = 0
         self.rejects_new_replicas = False
         self._stopping: asyncio.Task[None] | None = None
@@ -125,7 +125,7 @@ class Host:
             opened.log,
             self._replicas,
             self._upkeep_worker,
-            self._space,
+            self._note_free_space,
             self.fail,
         )
         self.reclaiming = Reclaimer(
@@ -156,7 +156,7 @@ class Host:
         self._disk_watch = DiskWatch(settings.data_directory, self._syncer, self._members.values(), self.fail)
         self._heartbeats = MergedHeartbeats(self._members, self._send_heartbeats, loop.call_soon, self.wake, wall_ms)
         # The disk may already be full, so check before accepting any request.
-        self._space(opened.disk.free_bytes())
+        self._note_free_space(opened.disk.free_bytes())
 
     @classmethod
     async def start(cls, settings: HostSettings, listener: HostListener, software_version: str = "") -> Host:
@@ -480,15 +480,16 @@ class Host:
 
     def _log_full(self) -> None:
         self._upkeep.log_full()
-        self._space(0)
+        self._note_free_space(free_bytes=0)
 
-    def _space(self, free_bytes: int) -> None:
+    def _note_free_space(self, free_bytes: int) -> None:
         self._free_bytes = free_bytes
-        before, self._full = self._full, self._space_policy.rejection(free_bytes, has_reserve=self._upkeep.has_ballast)
+        was_full = self._full is not None
+        self._full = self._space_policy.rejection(free_bytes, has_reserve=self._upkeep.has_ballast)
         replicas_wait = self.snapshots.rejects_new_replicas
         self.reclaiming.note_space(free_bytes, is_full=self._full is not None, replicas_wait=replicas_wait)
         self._report_space()
-        if (before is None) == (self._full is None):
+        if was_full == (self._full is not None):
             return
         if self._full is None:
             LOG.info("the disk has free space again")
@@ -498,7 +499,7 @@ class Host:
                 shard.refuse_waiting(self._full)
 
     def _report_space(self) -> None:
-        space = self._settling.space(
+        space = self._space_status.space(
             self._loop.time(), is_refused=self._full is not None, sync_ms=self._committer.sync_ms
         )
         self.rejects_new_replicas = self.snapshots.rejects_new_replicas
@@ -557,15 +558,15 @@ def notify(listen: Callable[P, None], *args: P.args, **kwargs: P.kwargs) -> None
 
 async def transfer_leaderships(shards: Mapping[int, ShardHandle], reachable: Collection[str], within_s: float) -> None:
     """Transfer this node's leaderships, spread over the peers, so that no shard waits for an election timeout."""
-    leading = Counter(shard.leader for shard in shards.values() if not shard.is_leader)
+    leaderships_by_node = Counter(shard.leader for shard in shards.values() if not shard.is_leader)
     led = {number: shard for number, shard in shards.items() if shard.is_leader}
-    able = {
+    candidates = {
         number: best_candidates(
             shard.peer_progress(), [node for node in shard.voters if node in reachable and shard.has_caught_up(node)]
         )
         for number, shard in led.items()
     }
-    chosen = successors(able, leading)
+    chosen = successors(candidates, leaderships_by_node)
     transfers = [shard.transfer(chosen.get(number, "")) for number, shard in led.items()]
     if transfers:
         await asyncio.wait(transfers, timeout=within_s)
@@ -573,17 +574,18 @@ async def transfer_leaderships(shards: Mapping[int, ShardHandle], reachable: Col
 
 def best_candidates(replicas: Sequence[PeerProgress], nodes: Sequence[str]) -> Sequence[str]:
     """Return the best candidates among `nodes`, preferring no apply backlog, then free space, then a fast disk."""
-    able = [replica for replica in replicas if replica.member in nodes]
-    flaws = {replica.member: (replica.has_backlog, replica.lacks_space, replica.has_slow_disk) for replica in able}
+    candidates = [replica for replica in replicas if replica.member in nodes]
+    # Tuples compare from the left, and False comes first, so the smallest tuple is the best.
+    flaws = {each.member: (each.has_backlog, each.lacks_space, each.has_slow_disk) for each in candidates}
     return [node for node, flaw in flaws.items() if flaw == min(flaws.values())]
 
 
-async def drain(shards: Mapping[int, ShardHandle], rounds: GroupCommitter, within_s: float) -> None:
+async def drain(shards: Mapping[int, ShardHandle], committer: GroupCommitter, within_s: float) -> None:
     """Wait until all proposals are answered and synced, or `within_s` has passed."""
     loop = asyncio.get_running_loop()
     end = loop.time() + within_s
     while loop.time() < end:
-        busy = any(shard.waiting_bytes for shard in shards.values()) or rounds.is_syncing
-        if not busy or rounds.is_stopped:
+        busy = any(shard.waiting_bytes for shard in shards.values()) or committer.is_syncing
+        if not busy or committer.is_stopped:
             return
         await asyncio.sleep(0.005)

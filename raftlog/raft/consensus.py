@@ -164,14 +164,16 @@ class Consensus:
 
     def set_space(self, space: Space, *, rejects_new_replicas: bool = False) -> None:
         """Report a change in this node's free disk space, and whether new replicas are waiting for space here."""
-        self._raft.space, self._raft.rejects_new_replicas = space, rejects_new_replicas
+        self._raft.space = space
+        self._raft.rejects_new_replicas = rejects_new_replicas
 
     def set_sync_times(self, lasting_ms: int, announced_ms: int) -> None:
         """Report how long this node's syncs have been taking, and the duration to report to the leader.
 
         See `maintenance.disk_speed`.
         """
-        self._raft.sync_ms, self._raft.announced_sync_ms = lasting_ms, announced_ms
+        self._raft.sync_ms = lasting_ms
+        self._raft.announced_sync_ms = announced_ms
 
     def set_cpu_contended(self, *, is_contended: bool) -> None:
         """Report whether this node has to wait for a CPU. If so, a leader defers followers."""
@@ -287,8 +289,8 @@ class Consensus:
         """Whether this node follows a leader, and has applied up to the leader's commit index and into this term."""
         raft = self._raft
         has_leader = raft.role == FOLLOWER and bool(raft.leader) and raft.leader_commit > 0
-        is_level = raft.applied_index >= raft.leader_commit
-        return has_leader and is_level and raft.journal.term_at(raft.applied_index) == raft.term
+        has_caught_up = raft.applied_index >= raft.leader_commit
+        return has_leader and has_caught_up and raft.journal.term_at(raft.applied_index) == raft.term
 
     @property
     def leader_commit(self) -> int:
@@ -333,7 +335,8 @@ class Consensus:
     @property
     def membership(self) -> Membership:
         """This node's role in the configuration, as far as it knows. With "none", no leader updates a local replica."""
-        raft, latest = self._raft, self._raft.history.latest
+        raft = self._raft
+        latest = self._raft.history.latest
         if raft.is_removed:
             return "none"
         if raft.member in latest.voter_names:
@@ -391,17 +394,18 @@ class Consensus:
 
     def peer_progress(self) -> tuple[PeerProgress, ...]:
         """On the leader: return the status of the other replicas, sorted by member ID. Empty on other nodes."""
-        now_ms, slow = self._raft.now_ms(), self._raft.tracker.slow_peers(self._raft.sync_ms)
+        now_ms = self._raft.now_ms()
+        slow = self._raft.tracker.slow_peers(self._raft.sync_ms)
         return tuple(
             PeerProgress(
-                peer,
-                item.synced_index,
-                now_ms - item.last_contact_ms,
-                item.awaits_snapshot,
-                item.lacks_space,
-                item.rejects_new_replicas,
-                item.has_backlog,
-                peer in slow,
+                member=peer,
+                synced_index=item.synced_index,
+                silent_ms=now_ms - item.last_contact_ms,
+                waits_for_snapshot=item.awaits_snapshot,
+                lacks_space=item.lacks_space,
+                rejects_new_replicas=item.rejects_new_replicas,
+                has_backlog=item.has_backlog,
+                has_slow_disk=peer in slow,
             )
             for peer, item in sorted(self._raft.tracker.progress.items())
         )

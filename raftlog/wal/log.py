@@ -113,10 +113,13 @@ class NodeLog:
         # Sync the loss records, and then a seal that covers them, before any peer is contacted. A later recovery must
         # not mistake them for a torn tail and bring the discarded state back.
         for shard, base in recovered.lost.items():
-            log.append_loss(shard, base, settings.draw_salt() >> 1 or 1)
-        for _ in range(2 if recovered.lost else 0):
+            # The ID of a loss is not 0 and lacks the highest bit: see `has_lost`.
+            storage_id = (settings.draw_salt() >> 1) or 1
+            log.append_loss(shard, base, storage_id)
+        if recovered.lost:
             log._write_and_sync()
             log.seal()
+            log._write_and_sync()
         if not settings.salvages:
             log.high_mark.set_end_lost(is_lost=False)
         return log
@@ -151,7 +154,7 @@ class NodeLog:
             )
         self.scan_start.note_truncated(log, from_index, self.open_group_commit)
         log.truncate(from_index)
-        self._drafts.append(Draft(Kind.TRUNCATE, shard, 0, from_index, (), 0))
+        self._drafts.append(Draft(Kind.TRUNCATE, shard, term=0, index=from_index, buffers=(), length=0))
 
     def append_hard_state(self, shard: int, term: int, voted_for: str) -> None:
         """Set a shard's term and vote ("" for none). Raises ValueError if the term decreases."""
@@ -161,7 +164,7 @@ class NodeLog:
             raise ValueError(f"the term of shard {shard} cannot decrease from {log.term} to {term}")
         log.set_hard_state(term, voted_for, self.open_group_commit)
         voter = voted_for.encode()
-        self._drafts.append(Draft(Kind.HARD_STATE, shard, term, 0, (voter,), len(voter)))
+        self._drafts.append(Draft(Kind.HARD_STATE, shard, term, index=0, buffers=(voter,), length=len(voter)))
 
     def append_base(self, shard: int, base: Base) -> None:
         """Start the shard's log after `base`. The snapshot of that generation must already be in the store.
@@ -253,7 +256,7 @@ class NodeLog:
         any other record.
         """
         if not self._sealed and not self._drafts and self._writer.all_synced:
-            self._drafts.append(Draft(Kind.SEAL, 0, 0, 0, (), 0))
+            self._drafts.append(Draft(Kind.SEAL, shard=0, term=0, index=0, buffers=(), length=0))
 
     def repeat_waiting(self, logged_bytes: int, bytes_max: int) -> frozenset[int]:
         """Rewrite unapplied entries that keep too much of the log from being deleted.
@@ -289,7 +292,8 @@ class NodeLog:
         if not self._drafts:
             return None
         positions = self._writer.write(self._drafts, is_followed)
-        written, self.open_group_commit = self.open_group_commit, self.open_group_commit + 1
+        written = self.open_group_commit
+        self.open_group_commit += 1
         for draft, position in zip(self._drafts, positions, strict=True):
             if draft.kind == Kind.ENTRY:
                 # If an index occurs twice, the first entry was truncated in this group commit and the last wins.
@@ -299,7 +303,8 @@ class NodeLog:
         for number, copy in self._copies.items():
             copy.set_position(positions[number])
         self._sealed = self._drafts[-1].kind == Kind.SEAL
-        self._drafts, self._copies = [], {}
+        self._drafts = []
+        self._copies = {}
         return written
 
     def sync(self) -> None:

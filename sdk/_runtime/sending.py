@@ -13,6 +13,8 @@ Each half message carries a stamp that names the database in which the transacti
 step 2 verifies that expectation. If the transaction runs in another database, as after a failover, the half messages
 are rolled back and stored again with the right stamp. The transaction is refused instead if checks do not look in that
 database.
+
+A *flow* is a generator that yields its I/O, so that the blocking and the asyncio client share it: see `_base.flows`.
 """
 
 from __future__ import annotations
@@ -77,6 +79,7 @@ class UnitOfWork:
     """The topics that have an `@check` function. Such a function may consult any database, so they need no stamp."""
     outgoing: list[Outgoing] = field(default_factory=list)
     opened: dict[int, HalfHandle] = field(default_factory=dict)
+    """The half messages that the broker has stored, by their position in `outgoing`."""
     delivery_path: DeliveryPath | None = None
     guard: Guard | None = None
     """The guard of the transaction. None if an ORM has begun the transaction and will commit it."""
@@ -240,6 +243,7 @@ def store(work: UnitOfWork) -> Flow[None]:
             work.claim = Claim(is_brief=work.claim.is_brief)
             work.delivery_path = None
             database = yield from require_checkers_database(work, moved.found)
+            # The database has just been identified. Without a key, the INSERT does not verify it again.
             yield from _store_in(work, replace(database, key=""))
     except SimulatedCrash:
         # A crashed process would send no rollback.
@@ -251,6 +255,7 @@ def store(work: UnitOfWork) -> Flow[None]:
 
 
 def _presumed_database(work: UnitOfWork) -> Flow[Identity | None]:
+    """Return the database to stamp the messages with, or None if they need no stamp."""
     if work.expected is None or not work.is_stamped:
         return None
     yield OPEN
@@ -389,7 +394,7 @@ def committed(work: UnitOfWork) -> Flow[None]:
 def withdraw(work: UnitOfWork) -> Flow[None]:
     """Roll the half messages back, and wait until the broker has confirmed the rollbacks. Raises TallyError."""
     for handle in work.handles:
-        yield from decide(handle, False, work.timeout_s)
+        yield from decide(handle, commit=False, timeout_s=work.timeout_s)
 
 
 def confirm_rollback(work: UnitOfWork, adapter: Adapter, connection: object) -> None:

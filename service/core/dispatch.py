@@ -56,6 +56,7 @@ class Dispatcher:
     def add(self, handlers: _Handlers, table: Table = OPERATIONS) -> _Handlers:
         """Serve the operations that a table lists under the class of `handlers`, and return that object."""
         for operation in table.by_class[type(handlers)]:
+            # The wrappers are added from the inside out, so the last one runs first.
             step: _Step = partial(_handle, operation.handler, handlers)
             if operation.quota is not None:
                 step = partial(_within_quota, operation.quota(self._cluster), step)
@@ -68,18 +69,20 @@ class Dispatcher:
 
     async def run(self, operation: Operation, positional: Sequence[object], named: Arguments) -> object:
         """Run a call of this process. Raises Refused."""
-        _, step = self._served.get(operation.name) or self._find(operation.name)
+        _, step = self._served.get(operation.name) or self._load(operation.name)
         return await step(operation.bind(positional, named))
 
     def serve(self, name: str, *, is_certified: bool = True) -> Served:
         """Return the codec and the function for calls that arrive on a link. They are never forwarded again."""
-        operation, step = self._served.get(name) or self._find(name)
+        operation, step = self._served.get(name) or self._load(name)
         if operation.needs is Servers.CERTIFIED and not is_certified:
             not_served(name)
         return signature_of(operation.handler), partial(self._forwarded, operation.short_name, step)
 
-    def _find(self, name: str) -> tuple[Operation, _Step]:
-        self.missing(name.rpartition(".")[0])
+    def _load(self, name: str) -> tuple[Operation, _Step]:
+        """Give a feature the chance to load and add an unknown operation. Raises Refused if none does."""
+        subject, _, _ = name.rpartition(".")
+        self.missing(subject)
         if name not in self._served:
             not_served(name)
         return self._served[name]
@@ -101,6 +104,7 @@ class Dispatcher:
         if not (long_poll and arguments["wait_ms"]):
             needs(self._authorizer, **arguments)
             return await step(arguments)
+        # The caller may lose its permission while the call waits, so the check must be repeatable.
         authorize = partial(needs, self._authorizer, **arguments)
         async with self._authorizer.open_calls.poll(authorize, expires=bool(arguments["principal"].expires_ms)):
             return await step(arguments)

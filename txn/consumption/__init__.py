@@ -10,4 +10,7 @@ Start with `in_flight`, which stores a group's unfinished messages, and then rea
   yet, and `removal` deletes state in chunks.
 - Moving a group: `reset` on a queue, `reset_log` in the metadata shard, and `failover` between mirrored sites.
 - For inboxes: `replay_epoch` makes one apply a message again, and `unhandled` lists the offsets that have no row.
+
+A *cursor* is one group's state on one queue. A set of offsets, such as `outstanding`, is an integer whose bit n stands
+for `first_offset` + n (`model.bits`). `draft.grew` wakes the consumers that wait for a queue.
 """

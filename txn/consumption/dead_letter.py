@@ -33,20 +33,22 @@ def drop(draft: Draft, command: DropDeadLetters) -> DeadLettersDropped | Rejecti
     _, _, cursor_id, cursor = found
     if cursor is None or not cursor.dead_letters:
         return DeadLettersDropped(0, 0, complete=True)
-    wanted, gone, dropped = max(command.limit, 1), 0, 0
+    keys_max = max(command.limit, 1)
+    keys_removed = 0
+    dropped = 0
     ranges = cursor.unhandled
     start = keys.dead_key(cursor_id, 0)
-    for key, dead in draft.range(start, keys.offsets_end(start), wanted, DeadState):
+    for key, dead in draft.range(start, keys.offsets_end(start), keys_max, DeadState):
         if dead.time_ms > command.until_ms:
             break
         DEAD_LETTERS.remove(draft, key, dead)
-        gone += 1
+        keys_removed += 1
         dropped += bits.unpack(dead.outstanding).bit_count()
         ranges = unhandled.added(ranges, unhandled.runs_of(dead.first_offset, bits.unpack(dead.outstanding)))
     left = cursor.dead_letters - dropped
     if dropped:
         draft.put(keys.cursor_key(cursor_id), replace(cursor, dead_letters=left, unhandled=ranges))
-    return DeadLettersDropped(dropped, left, complete=gone < wanted or left == 0)
+    return DeadLettersDropped(dropped, left, complete=keys_removed < keys_max or left == 0)
 
 
 def compact(draft: Draft, command: CompactDeadLetters, batch_first: int) -> Done | Rejection:
@@ -54,14 +56,15 @@ def compact(draft: Draft, command: CompactDeadLetters, batch_first: int) -> Done
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
         return found
-    cursor_id = found[2]
+    cursor_id = found.cursor_id
     for number, (batch, offset) in enumerate(zip(command.batches, command.offsets, strict=False), batch_first):
         for last_offset, dead in list(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState)):
             # Only the first run may be split off, because the spans of two values must not overlap.
             first, record, count = next(runs_of(dead))
-            if (first, count) != (offset, batch.count):
+            if first != offset or count != batch.count:
                 continue
-            run, source = bits.full(count), dead.entry.source
+            run = bits.full(count)
+            source = dead.entry.source
             reduce(draft, keys.dead_key(cursor_id, last_offset), dead, bits.unpack(dead.outstanding) ^ run)
             reference = Reference(draft.index, number, batch.start, batch.length, batch.crc32c, count)
             source = replace(source, reference=reference, first_position=source.first_position + record)
@@ -79,9 +82,14 @@ def runs_of(dead: DeadState) -> Iterator[tuple[int, int, int]]:
         offset = dead.first_offset + start
         while length:
             record = record_at(entry, offset)
-            count = min(length, next(bits.runs(bits.unpack(entry.selected) >> record))[1]) if entry.selected else length
+            count = length
+            if entry.selected:
+                # The entry holds only some records of its batch, so consecutive offsets may skip a record.
+                _, consecutive_records = next(bits.runs(bits.unpack(entry.selected) >> record))
+                count = min(length, consecutive_records)
             yield offset, record, count
-            offset, length = offset + count, length - count
+            offset += count
+            length -= count
 
 
 def record_at(entry: QueueEntry, offset: int) -> int:

@@ -26,7 +26,7 @@ def advance(draft: Draft, command: AdvanceGroup) -> Done | Rejection:
     if isinstance(found, Rejection):
         return found
     _, queue, cursor_id, cursor = found
-    if cursor is None or (cursor.next_offset, cursor.reset_ms) != (command.from_offset, command.reset_ms):
+    if cursor is None or cursor.next_offset != command.from_offset or cursor.reset_ms != command.reset_ms:
         return Done()
     cursor = replace(cursor, next_offset=command.offset, followed_until=command.offset)
     draft.put(keys.cursor_key(cursor_id), cursor)
@@ -41,6 +41,8 @@ def next_token(draft: Draft, cursor: CursorState, queue: QueueState, number: int
     exceeds `first_token` of the time at which it was issued. On a mirror's target, every token is therefore above
     `first_token` of the present time.
     """
+    # A mirror marks only the queues that the topic was created with, so look at the one that this queue descends from.
     root = draft.get(keys.queue_key(cursor.topic, number % queue.queue_count), QueueState)
     is_mirrored = root is not None and root.mirrored
-    return max(cursor.lease_last, key_lock.first_token(jumps.rising_ms(draft)) if is_mirrored else 0) + 1
+    other_site_token_max = key_lock.first_token(jumps.rising_ms(draft)) if is_mirrored else 0
+    return max(cursor.lease_last, other_site_token_max) + 1

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -22,9 +22,21 @@ BACKOFF_MS_MIN_DEFAULT = 1_000
 BACKOFF_MS_MAX_DEFAULT = 300_000
 POLICIES_MAX = 256
 """The most topic policies per group. They are stored with the group, which every lease command reads."""
-_NONE = GroupState(0, 0, 0, 0, 0)
+NO_GROUP = GroupState(number=0, attempts_max=0, lease_ms=0, backoff_ms_min=0, backoff_ms_max=0)
+"""Stands for a group that does not exist. With a `deletion`, it is the tombstone of a deleted group."""
+_DOUBLINGS_MAX = 40
+"""Keeps the backoff a small integer at any attempt. One millisecond that is doubled so often is over 30 years."""
 
 Settings = TypeVar("Settings", GroupState, GroupInfo)
+
+
+class GroupOnQueue(NamedTuple):
+    """A group, a queue, and the group's cursor on it. `cursor` is None until the group has a position there."""
+
+    group: GroupState
+    queue: QueueState
+    cursor_id: bytes
+    cursor: CursorState | None
 
 
 def default_group(name: str) -> PutGroup:
@@ -53,7 +65,7 @@ def predates(draft: Draft, deletion: int, other: int) -> bool:
 def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
     """Create a group or update its settings. A proposer that has not seen the name's last deletion is rejected."""
     key = keys.group_key(command.name)
-    known = draft.get(key, GroupState) or _NONE
+    known = draft.get(key, GroupState) or NO_GROUP
     if known.number:
         if known.leaving or predates(draft, known.deletion, command.deletion):
             return Rejection.GROUP_DELETING
@@ -61,9 +73,10 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
             return Done()
     if predates(draft, command.deletion, known.deletion):
         return Rejection.METADATA_BEHIND
-    if known is _NONE:
+    if known is NO_GROUP:
         count_group_name(draft, command.name)
-    number, deletion = known.number, known.deletion
+    number = known.number
+    deletion = known.deletion
     if not number:
         # The metadata shard does not store the index of a forgotten deletion, because a shard that is added later would
         # mistake the index for a new deletion.
@@ -71,11 +84,13 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
         counts = draft.counts()
         number = counts.group_number_next
         draft.put_counts(replace(counts, group_number_next=number + 1))
-    settings = (command.attempts_max, command.lease_ms, command.backoff_ms_min, command.backoff_ms_max)
     policies = command.policies if command.sets_policies else known.policies
     wanted = GroupState(
-        number,
-        *settings,
+        number=number,
+        attempts_max=command.attempts_max,
+        lease_ms=command.lease_ms,
+        backoff_ms_min=command.backoff_ms_min,
+        backoff_ms_max=command.backoff_ms_max,
         deletion=deletion,
         policies=policies,
         options=known.options,
@@ -136,14 +151,12 @@ def present(draft: Draft, name: str) -> GroupState | Rejection:
 
 def backoff_ms(group: GroupState, attempt: int) -> int:
     """Return the wait after delivery number `attempt` failed. It doubles with each attempt, up to a maximum."""
-    doublings = min(max(attempt - 1, 0), 40)
+    doublings = min(max(attempt - 1, 0), _DOUBLINGS_MAX)
     return min(group.backoff_ms_min << doublings, max(group.backoff_ms_max, group.backoff_ms_min))
 
 
-def find_cursor(
-    draft: Draft, name: str, topic: str, topic_id: int, number: int
-) -> tuple[GroupState, QueueState, bytes, CursorState | None] | Rejection:
-    """Return a group, a queue, and the id and state of the group's cursor on that queue."""
+def find_cursor(draft: Draft, name: str, topic: str, topic_id: int, number: int) -> GroupOnQueue | Rejection:
+    """Look up a group's cursor on a queue. Return a rejection if either is missing or is being deleted."""
     group = present(draft, name)
     if isinstance(group, Rejection):
         return group
@@ -151,4 +164,4 @@ def find_cursor(
     if isinstance(queue, Rejection):
         return queue
     cursor_id = keys.cursor_id_of(queue.topic_id, number, group.number)
-    return group, queue, cursor_id, provisional.position(draft, cursor_id)
+    return GroupOnQueue(group, queue, cursor_id, provisional.position(draft, cursor_id))

@@ -12,7 +12,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from tallymq.txn.consumption import provisional
-from tallymq.txn.consumption.group import forgotten, predates, present
+from tallymq.txn.consumption.group import NO_GROUP, forgotten, predates, present
 from tallymq.txn.consumption.group_options import expires_after_ms
 from tallymq.txn.consumption.in_flight import has_in_flight
 from tallymq.txn.consumption.removal import OF_GROUP, remove
@@ -64,15 +64,15 @@ def drop(draft: Draft, command: DropGroup) -> GroupDropped:
     if known is None or not _is_remnant(draft, known, command.deletion):
         return GroupDropped(complete=True)
     leaving = replace(known, deletion=max(known.deletion, command.deletion), leaving=True)
-    left_from = _leave(draft, leaving, max(command.limit, 1))
-    if left_from:
-        draft.put(key, replace(leaving, left_from=left_from))
+    resume_key = _remove_cursors(draft, leaving, max(command.limit, 1))
+    if resume_key:
+        draft.put(key, replace(leaving, left_from=resume_key))
     else:
-        tombstone = GroupState(0, 0, 0, 0, 0, deletion=leaving.deletion)
+        tombstone = replace(NO_GROUP, deletion=leaving.deletion)
         provisional.options_changed(draft, command.name, known, tombstone)
         draft.put(key, tombstone)
         draft.metadata_changed()
-    return GroupDropped(complete=not left_from)
+    return GroupDropped(complete=not resume_key)
 
 
 def forget(draft: Draft, command: ForgetGroups) -> Done | Rejection:
@@ -97,12 +97,17 @@ def _is_remnant(draft: Draft, group: GroupState, deletion: int) -> bool:
     return group.number > 0 and (group.leaving or predates(draft, group.deletion, deletion))
 
 
-def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
+def _remove_cursors(draft: Draft, group: GroupState, limit: int) -> bytes:
     """Remove a group's cursors and their state. Return the key to resume from, or b"" when none are left."""
-    in_progress = b"" if group.left_from[keys.PREFIX] == keys.CURSORS else group.left_from
-    start = keys.cursor_key(in_progress[keys.KEY_CURSOR_ID]) if in_progress else group.left_from or keys.CURSORS
+    if group.left_from and group.left_from[keys.PREFIX] != keys.CURSORS:
+        # The last call stopped within the state of a cursor, so continue with that cursor.
+        in_progress = group.left_from
+        start = keys.cursor_key(in_progress[keys.KEY_CURSOR_ID])
+    else:
+        in_progress = b""
+        start = group.left_from or keys.CURSORS
     cursors = draft.range(start, keys.end_of(keys.CURSORS), limit, CursorState)
-    left = limit
+    budget = limit
     for key, cursor in cursors:
         cursor_id = key[keys.AFTER_PREFIX]
         if keys.group_number_of(cursor_id) != group.number:
@@ -111,13 +116,16 @@ def _leave(draft: Draft, group: GroupState, limit: int) -> bytes:
         # the store's tombstones.
         kinds = OF_GROUP if has_in_flight(cursor) or cursor.dead_letters or cursor.clearing_from else ()
         resume_at = in_progress if in_progress[keys.KEY_CURSOR_ID] == cursor_id else b""
-        left_from, left = remove(draft, cursor_id, kinds, resume_at, left)
-        if left_from:
-            return left_from
+        resume_key, budget = remove(draft, cursor_id, kinds, resume_at, budget)
+        if resume_key:
+            return resume_key
         draft.delete(key)
         # Wake consumers of this name: they now belong to a new group, which has no position here yet.
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
-        left -= 1
-        if left <= 0:
+        budget -= 1
+        if budget <= 0:
             return key
-    return cursors[-1][0] + b"\0" if len(cursors) == limit else b""
+    if len(cursors) < limit:
+        return b""
+    last_key, _ = cursors[-1]
+    return last_key + b"\0"

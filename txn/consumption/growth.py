@@ -5,6 +5,10 @@ children, on the same shard. A child delivers to a group only if the group has f
 ancestors held at the time of the split. This is evaluated at each lease, so it also holds for a group that joins later
 or is moved back. A queue and its ancestors take their lease tokens from one sequence, because a key may be delivered
 from any of them.
+
+A key belongs to the queue `hash % queue count`, and the count is always multiplied. From 2 queues to 4, queue 0
+therefore gives keys only to queue 2, and queue 1 only to queue 3. `QueueState.queue_count` stays 2, and
+`Split.queue_count` becomes 4. Queues 0 and 2 are a *family*, whose *root* is queue 0.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ def split(draft: Draft, topic: str, root: int, queue: QueueState, queue_count: i
 
     `queue` is the root's state. Return None if one of the new queues has not been created yet.
     """
-    before = queue.queue_count if queue.split is None else queue.split.queue_count
+    count_before = queue.queue_count if queue.split is None else queue.split.queue_count
     family = {root: queue}
     for number in range(root + queue.queue_count, queue_count, queue.queue_count):
         member = draft.get(keys.queue_key(topic, number), QueueState)
@@ -33,11 +37,12 @@ def split(draft: Draft, topic: str, root: int, queue: QueueState, queue_count: i
         family[number] = member
     found = {}
     for number, member in family.items():
-        if number < before:
+        if number < count_before:
             known = member.split or Split(queue_count)
             wanted = replace(known, queue_count=queue_count, offsets=(*known.offsets, member.next_offset))
         else:
-            wanted = Split(queue_count, number % before, family[number % before].next_offset)
+            parent = number % count_before
+            wanted = Split(queue_count, parent=parent, parent_offset=family[parent].next_offset)
         found[number] = replace(member, split=wanted)
     return found
 
@@ -61,7 +66,10 @@ def is_blocked(draft: Draft, topic: str, cursor_id: bytes, queue: QueueState) ->
 def preceding(draft: Draft, topic: str, number: int) -> dict[int, int]:
     """Return the offset up to which a reader without a group must read each ancestor before it reads the queue."""
     queue = draft.get(keys.queue_key(topic, number), QueueState)
-    ancestors = () if queue is None else _ancestors(draft, topic, keys.cursor_id_of(queue.topic_id, number, 0), queue)
+    if queue is None:
+        return {}
+    no_group = 0
+    ancestors = _ancestors(draft, topic, keys.cursor_id_of(queue.topic_id, number, no_group), queue)
     return {keys.queue_number_of(parent_id): end for parent_id, _, end in ancestors}
 
 
@@ -80,9 +88,14 @@ def share_token(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: Queu
 
 def wake_descendants(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, from_offset: int) -> None:
     """Wake the group on the added queues if its ack watermark may have passed a split since `from_offset`."""
-    if queue.split is None or not (ends := [end for end in queue.split.offsets if from_offset < end]):
+    if queue.split is None:
         return
-    if ends[0] <= cursor.next_offset and ends[0] <= watermark_of(draft, cursor_id, cursor):
+    splits_ahead = [offset for offset in queue.split.offsets if from_offset < offset]
+    if not splits_ahead:
+        return
+    next_split = splits_ahead[0]
+    # The watermark never exceeds the cursor, so the first comparison may save a range read.
+    if next_split <= cursor.next_offset and next_split <= watermark_of(draft, cursor_id, cursor):
         first = keys.queue_number_of(cursor_id) + queue.queue_count
         for number in range(first, queue.split.queue_count, queue.queue_count):
             draft.grew(cursor.topic, number, cursor.group)

@@ -23,6 +23,7 @@ SPAN_MAX = 16_384
 
 _CHUNK = 16
 """How many keys one range read fetches when the number needed is unknown."""
+_ENTRIES_CHUNK_MAX = 256
 
 
 def span(first_offset: int, outstanding: int) -> tuple[int, int, int]:
@@ -51,6 +52,7 @@ def put_range(draft: Draft, cursor_id: bytes, outstanding: int, in_flight: InFli
     in_flight = replace(in_flight, first_offset=first_offset, outstanding=bits.pack(outstanding))
     draft.put(keys.in_flight_key(cursor_id, last_offset), in_flight)
     if in_flight.due_ms == 0:
+        # The range waits for key locks, not for a time.
         return
     if in_flight.lease or in_flight.attempt or in_flight.is_postponed:
         draft.put_timer(in_flight.due_ms, keys.Timer.IN_FLIGHT, cursor_id + keys.number_part(last_offset))
@@ -82,15 +84,17 @@ def spanning(draft: Draft, start_key: bytes, end: int, kind: type[Spanning]) -> 
     prefix = start_key[keys.BEFORE_OFFSET]
     # Read the last value first, because usually no other value overlaps the offsets. Bound the scan by the widest span:
     # otherwise, if there is no such value, it could cross millions of tombstones.
-    end_key, reach = prefix + keys.number_part(end - 1), prefix + keys.number_part(end - 1 + SPAN_MAX)
-    last = draft.range(end_key, reach, 1, kind)
-    if not last or last[0][1].first_offset > start:
+    end_key = prefix + keys.number_part(end - 1)
+    scan_end = prefix + keys.number_part(end - 1 + SPAN_MAX)
+    found = draft.range(end_key, scan_end, 1, kind)
+    last_key, last = found[0] if found else (b"", None)
+    if last is None or last.first_offset > start:
         while start_key < end_key and (pairs := draft.range(start_key, end_key, _CHUNK, kind)):
             for key, state in pairs:
                 yield keys.offset_in(key), state
-            start_key = pairs[-1][0] + b"\0"
-    if last and last[0][1].first_offset < end:
-        yield keys.offset_in(last[0][0]), last[0][1]
+            start_key = key + b"\0"
+    if last is not None and last.first_offset < end:
+        yield keys.offset_in(last_key), last
 
 
 def has_in_flight(cursor: CursorState) -> bool:
@@ -103,14 +107,18 @@ def watermark_of(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
     if not has_in_flight(cursor):
         return cursor.next_offset
     start = keys.in_flight_key(cursor_id, 0)
-    first = draft.range(start, keys.offsets_end(start), 1, InFlightRange)
+    found = draft.range(start, keys.offsets_end(start), 1, InFlightRange)
+    if not found:
+        return cursor.next_offset
+    _, first = found[0]
     # A message that was sent back may lie above the cursor; see `offsets`.
-    return min(first[0][1].first_offset, cursor.next_offset) if first else cursor.next_offset
+    return min(first.first_offset, cursor.next_offset)
 
 
 def unfinished_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: int, end: int) -> int:
     """Return the offsets in [start, end) that are in flight or were never leased, as bits counted from `start`."""
-    unleased = bits.full(end - start) & ~bits.full(min(max(cursor.next_offset, start), end) - start)
+    first_unleased = min(max(cursor.next_offset, start), end)
+    unleased = bits.full(end - start) & ~bits.full(first_unleased - start)
     if not has_in_flight(cursor):
         return unleased
     return unleased | spanned_bits(overlapping(draft, cursor_id, start, end), start, end)
@@ -120,7 +128,8 @@ def spanned_bits(found: Iterator[tuple[int, Spanning]], start: int, end: int) ->
     """Return the outstanding offsets of values from `spanning` within [start, end), as bits counted from `start`."""
     union = 0
     for _, each in found:
-        outstanding, shift = bits.unpack(each.outstanding), each.first_offset - start
+        outstanding = bits.unpack(each.outstanding)
+        shift = each.first_offset - start
         union |= outstanding << shift if shift >= 0 else outstanding >> -shift
     return union & bits.full(end - start)
 
@@ -130,7 +139,8 @@ def within(in_flight: InFlightRange, start: int, end: int) -> int:
     outstanding = bits.unpack(in_flight.outstanding)
     low = max(start - in_flight.first_offset, 0)
     high = min(max(end - in_flight.first_offset, 0), outstanding.bit_length())
-    return outstanding & (bits.full(high) >> low << low)
+    from_low_to_high = bits.full(high) >> low << low
+    return outstanding & from_low_to_high
 
 
 def cut_out(draft: Draft, cursor_id: bytes, last_offset: int, in_flight: InFlightRange, middle: int) -> None:
@@ -149,6 +159,7 @@ def cut_out(draft: Draft, cursor_id: bytes, last_offset: int, in_flight: InFligh
 def entries_at(draft: Draft, queue_id: bytes, offset: int) -> Iterator[QueueEntry]:
     """Yield the queue entries, starting with the one that holds `offset`."""
     until = keys.end_of(keys.ENTRIES + queue_id)
+    # Most callers need only an entry or two, so the reads start small and grow.
     chunk = 2
     while True:
         pairs = draft.range(keys.entry_key(queue_id, offset), until, chunk, QueueEntry)
@@ -156,5 +167,6 @@ def entries_at(draft: Draft, queue_id: bytes, offset: int) -> Iterator[QueueEntr
             yield entry
         if len(pairs) < chunk:
             return
-        offset = keys.offset_in(pairs[-1][0]) + 1
-        chunk = min(chunk * 4, 256)
+        last_key, _ = pairs[-1]
+        offset = keys.offset_in(last_key) + 1
+        chunk = min(chunk * 4, _ENTRIES_CHUNK_MAX)

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import growth
+from tallymq.txn.consumption import growth, unhandled
 from tallymq.txn.consumption.dead_letter import record_at
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import delete_range, entries_at, has_in_flight, overlapping, put_range, spanning
@@ -33,6 +33,10 @@ CLAIM_MS = 45_000
 """Each command of a consumer by offsets claims the queue for this long. The group cannot lease from a claimed queue."""
 SENT_BACK = "sent back by its consumer"
 """The reason stored with a dead letter."""
+_ONE_MESSAGE = 0b1
+"""The bits of a range that holds only its first offset."""
+_MATCHES_NO_RESET = -1
+"""As `OffsetState.reset_ms`, this differs from every cursor's `reset_ms`, so that `awaits_reset` is true."""
 
 
 class _Claimed(NamedTuple):
@@ -52,14 +56,17 @@ def commit(draft: Draft, command: CommitOffset) -> Done | Rejection:
     if isinstance(claimed, Rejection):
         return claimed
     queue, cursor_id, cursor, state = claimed
-    before, offset = cursor.next_offset, max(command.offset, queue.first_offset)
+    before = cursor.next_offset
+    offset = max(command.offset, queue.first_offset)
     if awaits_reset(cursor):
         if command.is_read and offset == max(before, queue.first_offset):
             state = replace(state, reset_ms=cursor.reset_ms, has_offset=True)
-    elif offset <= queue.next_offset and (
-        not state.has_offset or (not command.is_read and (offset > before or command.may_rewind))
-    ):
-        cursor, state = replace(cursor, next_offset=offset), replace(state, has_offset=True)
+    elif offset <= queue.next_offset:
+        # A read sets only the group's first offset. After that, only commits move the cursor.
+        is_valid_commit = not command.is_read and (offset > before or command.may_rewind)
+        if is_valid_commit or not state.has_offset:
+            cursor = replace(cursor, next_offset=offset)
+            state = replace(state, has_offset=True)
     draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=state))
     growth.wake_descendants(draft, cursor_id, cursor, queue, before)
     return Done()
@@ -91,7 +98,14 @@ def send_back(draft: Draft, command: SendBack) -> Done | Rejection:
     entry = entry_for(draft, cursor_id, queue, offset)
     # After a reset the request is stale, because the reset has redefined which messages are finished.
     if entry is not None and not cursor.clearing_from and not awaits_reset(cursor):
-        failed = InFlightRange(offset, b"", attempts_before(entry) + 1, 0, draft.stamped_ms + command.delay_ms, 0)
+        failed = InFlightRange(
+            first_offset=offset,
+            outstanding=b"",
+            attempt=attempts_before(entry) + 1,
+            lease=0,
+            due_ms=draft.stamped_ms + command.delay_ms,
+            consumer=0,
+        )
         cursor = _fail(draft, cursor_id, cursor, failed, command.dead_letter)
     draft.put(keys.cursor_key(cursor_id), cursor)
     return Done()
@@ -103,30 +117,32 @@ def _fail(draft: Draft, cursor_id: bytes, cursor: CursorState, failed: InFlightR
         return cursor
     around = spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState) if cursor.dead_letters else ()
     for last_offset, dead in list(around):
-        letters, own = bits.unpack(dead.outstanding), 1 << (offset - dead.first_offset)
-        if letters & own:
+        letters = bits.unpack(dead.outstanding)
+        bit = 1 << (offset - dead.first_offset)
+        if letters & bit:
             return cursor
         if dead_letter:
             # The spans of stored dead letters must not overlap, so add this offset to the value that surrounds it.
-            joined = replace(dead, outstanding=bits.pack(letters | own))
+            joined = replace(dead, outstanding=bits.pack(letters | bit))
             usage.put(draft, keys.dead_key(cursor_id, last_offset), dead, joined)
             return replace(cursor, dead_letters=cursor.dead_letters + 1)
     if dead_letter:
-        store_dead_letters(draft, cursor_id, failed, 1, SENT_BACK)
+        store_dead_letters(draft, cursor_id, failed, _ONE_MESSAGE, SENT_BACK)
         return replace(cursor, dead_letters=cursor.dead_letters + 1)
-    put_range(draft, cursor_id, 1, failed)
+    put_range(draft, cursor_id, _ONE_MESSAGE, failed)
     return replace(cursor, waiting=cursor.waiting + 1)
 
 
 def requeue(draft: Draft, cursor_id: bytes, cursor: CursorState, due: InFlightRange) -> None:
     """Append the message of a due waiting range to its queue again. Such a range has exactly one message."""
     append_visible(draft)
-    number, offset = keys.queue_number_of(cursor_id), due.first_offset
+    number = keys.queue_number_of(cursor_id)
+    offset = due.first_offset
     queue = load(draft, cursor.topic, number)
     if queue.removing:
         return
     entry = next(entries_at(draft, cursor_id[keys.QUEUE_ID], offset))
-    mark = entry.redrive or Redrive(keys.group_number_of(cursor_id), 0)
+    mark = entry.redrive or Redrive(keys.group_number_of(cursor_id), run=0)
     mark = replace(mark, attempts=due.attempt, visible_ms=mark.visible_ms or entry.visible_ms)
     key_hash = keys.packed_part(entry.key_hashes, offset - entry.first_offset)
     append(draft, cursor.topic, number, entry.source, 1 << record_at(entry, offset), key_hash, mark)
@@ -143,9 +159,10 @@ def hand_to_leases(draft: Draft, cursor_id: bytes, cursor: CursorState, queue: Q
     """
     if excludes_leases(draft, cursor_id, cursor, queue, draft.stamped_ms):
         return Rejection.CONSUMER_KIND_CONFLICT
-    above = keys.dead_key(cursor_id, cursor.next_offset), keys.dead_key(cursor_id, queue.next_offset)
-    if cursor.dead_letters and not cursor.clearing_from and draft.range(*above, 1, DeadState):
-        cursor = replace(cursor, clearing_from=above[0])
+    start = keys.dead_key(cursor_id, cursor.next_offset)
+    end = keys.dead_key(cursor_id, queue.next_offset)
+    if cursor.dead_letters and not cursor.clearing_from and draft.range(start, end, 1, DeadState):
+        cursor = replace(cursor, clearing_from=start)
         draft.put_timer(draft.stamped_ms, keys.Timer.RESET, cursor_id)
     draft.put(keys.cursor_key(cursor_id), replace(cursor, offsets=None, reached_offset=queue.next_offset))
     return None
@@ -175,7 +192,9 @@ def awaits_reset(cursor: CursorState) -> bool:
 
 def recalled(cursor: CursorState) -> CursorState:
     """Return the cursor, marked so that a consumer by offsets must go back to the cursor's offset, as after a reset."""
-    return cursor if cursor.offsets is None else replace(cursor, offsets=replace(cursor.offsets, reset_ms=-1))
+    if cursor.offsets is None:
+        return cursor
+    return replace(cursor, offsets=replace(cursor.offsets, reset_ms=_MATCHES_NO_RESET))
 
 
 def is_locked_by_other(state: OffsetState, holder: int, now_ms: int) -> bool:
@@ -203,8 +222,13 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
         return found
     _, queue, cursor_id, cursor = found
     if cursor is None:
-        token, is_ordered = first_token(jumps.rising_ms(draft)), queue.ordered_by_key
-        cursor = CursorState(command.group, command.topic, queue.first_offset, token, ordered_by_key=is_ordered)
+        cursor = CursorState(
+            command.group,
+            command.topic,
+            next_offset=queue.first_offset,
+            lease_last=first_token(jumps.rising_ms(draft)),
+            ordered_by_key=queue.ordered_by_key,
+        )
         state = OffsetState(has_offset=False)
     elif excludes_offsets(cursor):
         return Rejection.CONSUMER_KIND_CONFLICT
@@ -213,4 +237,6 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
     state = replace(state, claimed_until_ms=draft.stamped_ms + CLAIM_MS)
     # Consumers by offsets apply their own filters and have no inbox, so every offset that they pass counts as
     # `unhandled`.
-    return _Claimed(queue, cursor_id, replace(cursor, offsets=state, filter_id=0, skipped=()), state)
+    return _Claimed(
+        queue, cursor_id, replace(cursor, offsets=state, filter_id=unhandled.UNKNOWN_FILTER, skipped=()), state
+    )

@@ -34,7 +34,8 @@ def options_changed(draft: Draft, name: str, before: GroupState, after: GroupSta
         draft.put(keys.holder_key(topic, name), MARK)
         first_key = keys.queue_key(topic, 0)
         for key, queue in draft.scan(first_key, keys.queues_end(first_key), QueueState):
-            _hold(draft, name, after, *keys.queue_name(key), queue)
+            queue_topic, number = keys.queue_name(key)
+            _hold(draft, name, after, queue_topic, number, queue)
 
 
 def queue_created(draft: Draft, topic: str, number: int, queue: QueueState) -> None:

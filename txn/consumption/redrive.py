@@ -12,7 +12,7 @@ repeating a command is harmless.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from itertools import groupby
 
 from msgspec.structs import replace
@@ -45,7 +45,7 @@ _Removed = Callable[[int, CursorState, DeadState, list[int]], None]
 
 def discard(draft: Draft, command: DiscardDeadLetters) -> DeadLettersRemoved | Rejection:
     """Delete dead letters. They then count as acknowledged."""
-    return _remove(draft, command, lambda *_: None)
+    return _remove(draft, command)
 
 
 def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | Rejection:
@@ -57,7 +57,8 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
     hashes = dict(zip(command.offsets, command.key_hashes, strict=False))
 
     def requeue(group_number: int, cursor: CursorState, dead: DeadState, removed: list[int]) -> None:
-        mark, earlier = Redrive(group_number, command.run), dead.entry.redrive
+        mark = Redrive(group_number, command.run)
+        earlier = dead.entry.redrive
         if earlier is not None and not dead.reason.startswith(REPAIR_HELD):
             mark = replace(mark, repair_ms=earlier.repair_ms, skip_held=earlier.skip_held)
         _append_again(draft, command, mark, cursor, dead.entry, removed, hashes if is_ordered else None)
@@ -65,6 +66,7 @@ def redrive(draft: Draft, command: RedriveDeadLetters) -> DeadLettersRemoved | R
     # Messages that were committed earlier in this entry come first.
     append_visible(draft)
     if command.checked_offsets and queue is not None and is_ordered:
+        # A dead letter is overtaken once a later message of its key has arrived. Those stay dead letters.
         newer = _keys_since_check(draft, command, queue)
         kept = () if newer is None else [each for each in command.offsets if _packed(hashes[each]) not in newer]
         command = replace(command, offsets=tuple(kept))
@@ -85,7 +87,8 @@ def _keys_since_check(draft: Draft, command: RedriveDeadLetters, queue: QueueSta
         member = draft.get(keys.queue_key(command.topic, number), QueueState)
         if member is None or offset < member.first_offset:
             return None
-        if (messages_left := messages_left - max(member.next_offset - offset, 0)) < 0:
+        messages_left -= max(member.next_offset - offset, 0)
+        if messages_left < 0:
             return None
         for entry in entries_at(draft, keys.queue_id_of(queue.topic_id, number), offset):
             starts = range(0, len(entry.key_hashes), keys.NUMBER_BYTES)
@@ -107,32 +110,40 @@ def redeliver(draft: Draft, command: Redeliver) -> Redelivered | Rejection:
     if cursor is None:
         return Redelivered(0)
     offsets = sorted({each for each in command.offsets if queue.first_offset <= each < cursor.next_offset})
-    count = done = 0
+    count = 0
     revived: list[int] = []
-    while done < len(offsets):
-        start, entry = offsets[done], next(entries_at(draft, cursor_id[keys.QUEUE_ID], offsets[done]))
-        named = offsets[done : (done := bisect_left(offsets, entry.first_offset + entry.count))]
+    for entry, named in _by_entry(draft, cursor_id[keys.QUEUE_ID], offsets):
         if entry.redrive is not None and entry.redrive.group_number != group.number:
             continue
+        start = named[0]
         end = named[-1] + 1
-        open_, dead = (
-            unfinished_bits(draft, cursor_id, cursor, start, end),
-            dead_bits(draft, cursor_id, cursor, start, end),
-        )
+        excluded = unfinished_bits(draft, cursor_id, cursor, start, end)
+        dead = dead_bits(draft, cursor_id, cursor, start, end)
         repair_ms = 0 if entry.redrive is None else entry.redrive.repair_ms
         if repair_ms:
-            revived += [each for each in named if dead >> each - start & 1]
+            # These dead letters are from an earlier repair that failed, so this one takes their place.
+            revived += [each for each in named if (dead >> (each - start)) & 1]
         else:
-            open_ |= dead
+            excluded |= dead
         mark = Redrive(group.number, command.run)
         if command.marks_repair:
             mark = replace(mark, repair_ms=repair_ms or entry.visible_ms, skip_held=command.skip_held)
-        finished = [each for each in named if not open_ >> each - start & 1]
+        finished = [each for each in named if not (excluded >> (each - start)) & 1]
         hashes = {each: _hash_at(entry, each) for each in finished} if queue.ordered_by_key else None
         _append_again(draft, command, mark, cursor, entry, finished, hashes)
         count += len(finished)
-    _remove(draft, replace(command, offsets=tuple(revived)), lambda *_: None)
+    _remove(draft, replace(command, offsets=tuple(revived)))
     return Redelivered(count)
+
+
+def _by_entry(draft: Draft, queue_id: bytes, offsets: list[int]) -> Iterator[tuple[QueueEntry, list[int]]]:
+    """Yield each queue entry that holds some of the ascending `offsets`, with those offsets."""
+    start = 0
+    while start < len(offsets):
+        entry = next(entries_at(draft, queue_id, offsets[start]))
+        end = bisect_left(offsets, entry.first_offset + entry.count)
+        yield entry, offsets[start:end]
+        start = end
 
 
 def dead_bits(draft: Draft, cursor_id: bytes, cursor: CursorState, start: int, end: int) -> int:
@@ -165,32 +176,38 @@ def _hash_at(entry: QueueEntry, offset: int) -> int:
 
 
 def _remove(
-    draft: Draft, command: DiscardDeadLetters | RedriveDeadLetters | Redeliver, removed: _Removed
+    draft: Draft, command: DiscardDeadLetters | RedriveDeadLetters | Redeliver, on_removed: _Removed | None = None
 ) -> DeadLettersRemoved | Rejection:
+    """Remove the dead letters at the command's offsets, and ignore its other offsets."""
     found = find_cursor(draft, command.group, command.topic, command.topic_id, command.queue)
     if isinstance(found, Rejection):
         return found
     group, _, cursor_id, cursor = found
     if cursor is None or not cursor.dead_letters:
         return DeadLettersRemoved(0)
-    offsets, count, done = sorted(set(command.offsets)), 0, 0
-    gone: list[tuple[int, int]] = []
-    while done < len(offsets):
+    offsets = sorted(set(command.offsets))
+    count = 0
+    position = 0
+    removed_ranges: list[tuple[int, int]] = []
+    while position < len(offsets):
         # Seek to each named offset, because one scan over all of them could read any number of other dead letters.
-        offset = offsets[done]
-        done += 1
+        offset = offsets[position]
+        position += 1
         for last_offset, dead in list(spanning(draft, keys.dead_key(cursor_id, offset), offset + 1, DeadState)):
-            letters, done = bits.unpack(dead.outstanding), bisect_right(offsets, last_offset)
-            named = offsets[bisect_left(offsets, offset) : done]
-            if taken := [each for each in named if letters >> (each - dead.first_offset) & 1]:
-                removed(group.number, cursor, dead, taken)
-                kept = letters ^ bits.of(each - dead.first_offset for each in taken)
+            letters = bits.unpack(dead.outstanding)
+            position = bisect_right(offsets, last_offset)
+            named = offsets[bisect_left(offsets, offset) : position]
+            removed = [each for each in named if (letters >> (each - dead.first_offset)) & 1]
+            if removed:
+                if on_removed is not None:
+                    on_removed(group.number, cursor, dead, removed)
+                kept = letters ^ bits.of(each - dead.first_offset for each in removed)
                 reduce(draft, keys.dead_key(cursor_id, last_offset), dead, kept)
-                count += len(taken)
-                gone += [(each, each + 1) for each in taken]
+                count += len(removed)
+                removed_ranges += [(each, each + 1) for each in removed]
     if count:
         # Only discarded dead letters count as unhandled. A redriven message is accounted for at its new offset.
-        ranges = unhandled.added(cursor.unhandled, gone if isinstance(command, DiscardDeadLetters) else ())
+        ranges = unhandled.added(cursor.unhandled, removed_ranges if isinstance(command, DiscardDeadLetters) else ())
         cursor = replace(cursor, dead_letters=cursor.dead_letters - count, unhandled=ranges)
         draft.put(keys.cursor_key(cursor_id), cursor)
     return DeadLettersRemoved(count)

@@ -31,20 +31,20 @@ from tallymq.txn.model.state import (
 class Kind(NamedTuple):
     """A key prefix, its value type, and the function that removes one such key with everything that depends on it."""
 
-    letter: bytes
+    prefix: bytes
     state: type[Any]
     remove: Callable[[Draft, bytes, Any], None]
 
 
-def _plain(draft: Draft, key: bytes, _: object) -> None:
+def _remove_key(draft: Draft, key: bytes, _: object) -> None:
     draft.delete(key)
 
 
-def _in_flight(draft: Draft, key: bytes, in_flight: InFlightRange) -> None:
+def _remove_in_flight(draft: Draft, key: bytes, in_flight: InFlightRange) -> None:
     delete_range(draft, key[keys.KEY_CURSOR_ID], keys.offset_in(key), in_flight)
 
 
-def _delayed(draft: Draft, key: bytes, delayed: DelayedState) -> None:
+def _remove_delayed(draft: Draft, key: bytes, delayed: DelayedState) -> None:
     delayed_index.forget_at(draft, draft.stamped_ms, delayed.source, bits.unpack(delayed.selected))
     index, batch = keys.half_name(key)
     usage.put(draft, key, delayed, None)
@@ -53,62 +53,65 @@ def _delayed(draft: Draft, key: bytes, delayed: DelayedState) -> None:
     draft.delete(keys.timer_key(keys.delayed_due_ms(key), keys.Timer.DELAYED, target))
 
 
-def _held(draft: Draft, key: bytes, held: HeldState) -> None:
+def _remove_held(draft: Draft, key: bytes, held: HeldState) -> None:
     usage.put(draft, key, held, None)
-    draft.release_body(keys.half_name(key)[0])
+    index, _ = keys.half_name(key)
+    draft.release_body(index)
 
 
-def _dead(draft: Draft, key: bytes, dead: DeadState) -> None:
+def _remove_dead(draft: Draft, key: bytes, dead: DeadState) -> None:
     usage.put(draft, key, dead, None)
     draft.release_body(dead.entry.source.reference.index)
 
 
-def _entry(draft: Draft, key: bytes, entry: QueueEntry) -> None:
+def _remove_entry(draft: Draft, key: bytes, entry: QueueEntry) -> None:
     draft.delete(key)
     draft.release_body(entry.source.reference.index)
     usage.records_changed(draft, "", entry.source.reference, -entry.count)
 
 
-IN_FLIGHT = Kind(keys.IN_FLIGHT, InFlightRange, _in_flight)
-DEAD_LETTERS = Kind(keys.DEAD_LETTERS, DeadState, _dead)
-KEY_LOCKS = Kind(keys.KEY_LOCKS, Mark, _plain)
+IN_FLIGHT = Kind(keys.IN_FLIGHT, InFlightRange, _remove_in_flight)
+DEAD_LETTERS = Kind(keys.DEAD_LETTERS, DeadState, _remove_dead)
+KEY_LOCKS = Kind(keys.KEY_LOCKS, Mark, _remove_key)
 
 OF_GROUP = (IN_FLIGHT, DEAD_LETTERS, KEY_LOCKS)
 """The state of a group on a queue, apart from its cursor."""
 OF_QUEUE = (
     IN_FLIGHT,
-    Kind(keys.DELAYED, DelayedState, _delayed),
+    Kind(keys.DELAYED, DelayedState, _remove_delayed),
     Kind(keys.PURGED_BY_QUEUE, Mark, lambda draft, key, _: purged_ids.remove(draft, key)),
-    Kind(keys.HOLD_QUEUES, HoldState, _plain),
-    Kind(keys.HELD, HeldState, _held),
-    Kind(keys.CURSORS, CursorState, _plain),
+    Kind(keys.HOLD_QUEUES, HoldState, _remove_key),
+    Kind(keys.HELD, HeldState, _remove_held),
+    Kind(keys.CURSORS, CursorState, _remove_key),
     DEAD_LETTERS,
     KEY_LOCKS,
-    Kind(keys.MIRROR_POSITIONS, MirrorPosition, _plain),
+    Kind(keys.MIRROR_POSITIONS, MirrorPosition, _remove_key),
     Kind(keys.SOURCES, SourceState, lambda draft, key, source: usage.put(draft, key, source, None)),
-    Kind(keys.ENTRIES, QueueEntry, _entry),
+    Kind(keys.ENTRIES, QueueEntry, _remove_entry),
 )
 """All state stored under a `queue_id`."""
 
 
 def remove(
-    draft: Draft, where: bytes, kinds: tuple[Kind, ...], left_from: bytes, limit: int, first_key: bytes = b""
+    draft: Draft, owner_id: bytes, kinds: tuple[Kind, ...], resume_key: bytes, limit: int, first_key: bytes = b""
 ) -> tuple[bytes, int]:
-    """Remove at most `limit` (at least 1) keys under a `queue_id` or `cursor_id`, resuming at `left_from` if set.
+    """Remove at most `limit` (at least 1) keys under a `queue_id` or `cursor_id`, resuming at `resume_key` if set.
 
     `first_key` is a lower bound for the keys of its own kind. Return the key to resume from, which is empty once
     nothing is left, and the unused part of the limit.
     """
     for kind in kinds:
-        if left_from and kind.letter != left_from[keys.PREFIX]:
+        if resume_key and kind.prefix != resume_key[keys.PREFIX]:
+            # An earlier call has finished this kind.
             continue
-        prefix = kind.letter + where
-        start = first_key if first_key[keys.PREFIX] == kind.letter else prefix
-        found = draft.range(left_from or start, keys.end_of(prefix), limit, kind.state)
+        prefix = kind.prefix + owner_id
+        start = first_key if first_key[keys.PREFIX] == kind.prefix else prefix
+        found = draft.range(resume_key or start, keys.end_of(prefix), limit, kind.state)
         for key, value in found:
             kind.remove(draft, key, value)
         limit -= len(found)
         if limit == 0:
-            return found[-1][0], limit
-        left_from = b""
+            last_key, _ = found[-1]
+            return last_key, limit
+        resume_key = b""
     return b"", limit

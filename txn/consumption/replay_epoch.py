@@ -17,6 +17,7 @@ from tallymq.txn.model.outcomes import LeasedRun
 from tallymq.txn.model.state import QueueState
 
 Epochs = tuple[tuple[int, int], ...]
+"""Ascending steps of (first offset, epoch). In ((10, 7), (20, 0)), offsets 10 to 19 have epoch 7, and all others 0."""
 
 STEPS_MAX = 64
 """The most (offset, epoch) pairs per cursor. Beyond that, the lowest offsets return to their original epoch, 0."""
@@ -26,9 +27,12 @@ def with_epoch(epochs: Epochs, queue: QueueState, offset: int, epoch: int) -> Ep
     """Return `epochs` with a new epoch for the offsets from `offset` up to the present end of the queue."""
     if offset >= queue.next_offset:
         return epochs
-    steps = [*(step for step in epochs if step[0] < offset), (offset, epoch), (queue.next_offset, 0)]
-    while steps[1][0] <= queue.first_offset:
-        del steps[0]
+    steps = [(first, earlier) for first, earlier in epochs if first < offset]
+    steps.append((offset, epoch))
+    steps.append((queue.next_offset, 0))
+    # A step ends where the next begins. Drop those whose messages have all been trimmed.
+    trimmed_count = sum(end <= queue.first_offset for end, _ in steps[1:])
+    del steps[:trimmed_count]
     return tuple(steps[-STEPS_MAX:])
 
 
@@ -40,8 +44,10 @@ def epoch_at(epochs: Epochs, offset: int) -> int:
 def by_epoch(epochs: Epochs, runs: list[LeasedRun]) -> Iterator[LeasedRun]:
     """Yield the runs with their epochs, split where the epoch changes."""
     for run in runs:
-        first, end = run.first_offset, run.first_offset + run.count
-        for low, high in pairwise((first, *(offset for offset, _ in epochs if first < offset < end), end)):
+        first = run.first_offset
+        end = run.first_offset + run.count
+        changes = [offset for offset, _ in epochs if first < offset < end]
+        for low, high in pairwise([first, *changes, end]):
             yield replace(
                 run,
                 first_offset=low,

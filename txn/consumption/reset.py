@@ -26,20 +26,27 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     group = present(draft, command.group)
     if isinstance(group, Rejection):
         return group
-    if predates(draft, *sorted((group.deletion, command.deletion))):
+    earlier_deletion, later_deletion = sorted((group.deletion, command.deletion))
+    if predates(draft, earlier_deletion, later_deletion):
+        # The reset is for an older or a newer group of the same name.
         return Rejection.UNKNOWN_GROUP
     queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(queue, Rejection):
         return queue
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     old = provisional.position(draft, cursor_id)
-    old = old or CursorState(command.group, command.topic, 0, ordered_by_key=queue.ordered_by_key)
+    old = old or CursorState(command.group, command.topic, next_offset=0, ordered_by_key=queue.ordered_by_key)
     if old.reset_ms >= command.reset_ms:
         return Done()
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
     token = max(old.lease_last, key_lock.first_token(jumps.rising_ms(draft)))
-    # If there is nothing to remove, the scans are skipped, because they would only step over the store's tombstones.
-    first_dead = keys.dead_key(cursor_id, offset) if old.dead_letters else b""
+    if has_in_flight(old) or old.clearing_from:
+        clearing_from = keys.in_flight_key(cursor_id, 0)
+    elif old.dead_letters:
+        clearing_from = keys.dead_key(cursor_id, offset)
+    else:
+        # There is nothing to remove, and the scans would only step over the store's tombstones.
+        clearing_from = b""
     cursor = replace(
         unhandled.with_skipped(old, offset, queue.next_offset),
         next_offset=offset,
@@ -49,12 +56,12 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
         behind=0,
         reset_ms=command.reset_ms,
         lease_at_reset=token,
-        clearing_from=keys.in_flight_key(cursor_id, 0) if has_in_flight(old) or old.clearing_from else first_dead,
+        clearing_from=clearing_from,
         epochs=with_epoch(old.epochs, queue, offset, command.reset_ms) if command.reapply else old.epochs,
         unhandled=unhandled.after_reset(old.unhandled, watermark_of(draft, cursor_id, old), offset),
     )
     _clear(draft, cursor_id, cursor, max(command.limit, 1))
-    growth.wake_descendants(draft, cursor_id, cursor, queue, 0)
+    growth.wake_descendants(draft, cursor_id, cursor, queue, from_offset=0)
     return Done()
 
 
@@ -76,14 +83,14 @@ def _clear(draft: Draft, cursor_id: bytes, cursor: CursorState, limit: int) -> i
         dropped.append((letters ^ kept).bit_count())
         dead_letter.reduce(draft, key, dead, kept)
 
-    left_from = cursor.clearing_from
-    if left_from:
+    resume_key = cursor.clearing_from
+    if resume_key:
         kinds = (removal.IN_FLIGHT, removal.KEY_LOCKS, removal.Kind(keys.DEAD_LETTERS, DeadState, drop_replayed))
         first_dead = keys.dead_key(cursor_id, cursor.next_offset)
-        left_from, limit = removal.remove(draft, cursor_id, kinds, left_from, limit, first_dead)
+        resume_key, limit = removal.remove(draft, cursor_id, kinds, resume_key, limit, first_dead)
     dead_letters = cursor.dead_letters - sum(dropped)
-    draft.put(keys.cursor_key(cursor_id), replace(cursor, clearing_from=left_from, dead_letters=dead_letters))
-    if left_from:
+    draft.put(keys.cursor_key(cursor_id), replace(cursor, clearing_from=resume_key, dead_letters=dead_letters))
+    if resume_key:
         draft.put_timer(draft.stamped_ms, keys.Timer.RESET, cursor_id)
     else:
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)

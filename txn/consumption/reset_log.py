@@ -21,7 +21,8 @@ LOGGED_MAX = 16
 
 def begin(draft: Draft, command: BeginReset) -> Done | Rejection:
     """Log a reset and hand it to the shards. A group has at most one pending reset per topic."""
-    group, reset = present(draft, command.group), command.reset
+    group = present(draft, command.group)
+    reset = command.reset
     if isinstance(group, Rejection):
         return group
     logged = (draft.get(keys.reset_log_key(command.group), ResetLog) or ResetLog()).resets
@@ -35,7 +36,9 @@ def begin(draft: Draft, command: BeginReset) -> Done | Rejection:
     key = keys.pending_reset_key(command.group, reset.topic)
     if draft.get(key, PendingReset) is not None:
         return Rejection.RESET_IN_PROGRESS
-    reset = replace(reset, time_ms=max(draft.stamped_ms, logged[-1].time_ms + 1 if logged else 1))
+    # The time identifies the reset, and a queue ignores one that is not later than its last. So it must increase.
+    previous_ms = logged[-1].time_ms if logged else 0
+    reset = replace(reset, time_ms=max(draft.stamped_ms, previous_ms + 1))
     draft.put(keys.reset_log_key(command.group), ResetLog((*logged, reset)[-LOGGED_MAX:]))
     draft.put(key, PendingReset(command.group, group.deletion, command.topic_id, reset, command.targets))
     draft.metadata_changed()

@@ -46,11 +46,12 @@ def window_of(command: FilteredLease, cursor: CursorState, queue: QueueState) ->
     The window is empty if the offsets that the command covers do not include the cursor's.
     """
     start = max(cursor.next_offset, queue.first_offset)
-    behind = start - command.first_offset
-    size = min(command.count - behind, queue.next_offset - start, SPAN_MAX)
-    if behind < 0 or size <= 0 or command.topic_id != queue.topic_id:
-        return Window(start, 0, 0)
-    return Window(start, size, bits.unpack(command.skipped) >> behind & bits.full(size))
+    # Other leases may have moved the cursor since the leader evaluated the filter.
+    passed_count = start - command.first_offset
+    size = min(command.count - passed_count, queue.next_offset - start, SPAN_MAX)
+    if passed_count < 0 or size <= 0 or command.topic_id != queue.topic_id:
+        return Window(start, size=0, skipped=0)
+    return Window(start, size, (bits.unpack(command.skipped) >> passed_count) & bits.full(size))
 
 
 def window_for(
@@ -66,22 +67,30 @@ def window_for(
 def _with_redriven(
     draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, window: Window | None, records_max: int
 ) -> Window:
-    """Return a lease's window, which skips messages redriven for other groups and includes those redriven for this
-    group.
+    """Return a window that includes the messages redriven for this group, and skips those redriven for others.
 
     `window` comes from the group's filter, and is None if the group has no filter. The result ends as soon as it holds
     enough messages for the lease.
     """
     start = max(cursor.next_offset, queue.first_offset)
-    _, size, skipped = window or Window(start, min(queue.next_offset - start, SPAN_MAX), 0)
+    if window is None:
+        window = Window(start, size=min(queue.next_offset - start, SPAN_MAX), skipped=0)
+    _, size, skipped = window
+    if size == 0:
+        return Window(start, size=0, skipped=0)
     end = 0
-    for entry in islice(entries_at(draft, cursor_id[keys.QUEUE_ID], start), ENTRIES_MAX if size else 0):
-        first, end = end, min(entry.first_offset + entry.count - start, size)
+    for entry in islice(entries_at(draft, cursor_id[keys.QUEUE_ID], start), ENTRIES_MAX):
+        # The entry covers the window's bits [first, end).
+        first = end
+        end = min(entry.first_offset + entry.count - start, size)
         if entry.redrive is not None:
             members = bits.full(end - first) << first
             is_own = entry.redrive.group_number == keys.group_number_of(cursor_id)
             skipped = skipped & ~members if is_own else skipped | members
+        if end == size:
+            break
+        wanted_count = end - (skipped & bits.full(end)).bit_count()
         # On a key-ordered queue, any number of the messages may turn out to be blocked.
-        if end == size or (not cursor.ordered_by_key and end - (skipped & bits.full(end)).bit_count() >= records_max):
+        if not cursor.ordered_by_key and wanted_count >= records_max:
             break
     return Window(start, end, skipped & bits.full(end))

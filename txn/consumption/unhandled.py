@@ -24,13 +24,17 @@ Ranges = tuple[tuple[int, int], ...]
 
 RANGES_MAX = 32
 """The most ranges per cursor. Beyond that, the oldest ranges are merged, including the offsets between them."""
+UNKNOWN_FILTER = 0
 NO_FILTER = 1
+_FIRST_CHECKSUM = 2
 
 
 def filter_id(group: GroupState, topic: str) -> int:
-    """Return a checksum of the group's filter on a topic. It is never 0, which stands for an unknown filter."""
+    """Return a checksum of the group's filter on a topic, or NO_FILTER. It is never UNKNOWN_FILTER."""
     tags, where = filter_on(group, topic)
-    return zlib.crc32(f"{tags}\0{where}".encode()) + 2 if tags or where else NO_FILTER
+    if not tags and not where:
+        return NO_FILTER
+    return _FIRST_CHECKSUM + zlib.crc32(f"{tags}\0{where}".encode())
 
 
 def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
@@ -47,15 +51,20 @@ def under_filter(cursor: CursorState, group: GroupState) -> CursorState:
 
 def added(ranges: Ranges, more: Iterable[tuple[int, int]]) -> Ranges:
     """Return the union of ranges."""
-    joined: list[tuple[int, int]] = []
+    firsts: list[int] = []
+    ends: list[int] = []
     for first, end in sorted((*ranges, *more)):
-        if joined and first <= joined[-1][1]:
-            joined[-1] = (joined[-1][0], max(joined[-1][1], end))
+        if ends and first <= ends[-1]:
+            ends[-1] = max(ends[-1], end)
         elif first < end:
-            joined.append((first, end))
-    if len(joined) > RANGES_MAX:
-        joined[: 1 - RANGES_MAX] = [(joined[0][0], joined[-RANGES_MAX][1])]
-    return tuple(joined)
+            firsts.append(first)
+            ends.append(end)
+    excess = len(firsts) - RANGES_MAX
+    if excess > 0:
+        # Close the oldest gaps. Each lies between one range's end and the next range's first offset.
+        del ends[:excess]
+        del firsts[1 : excess + 1]
+    return tuple(zip(firsts, ends, strict=True))
 
 
 def runs_of(first_offset: int, members: int) -> list[tuple[int, int]]:
@@ -70,8 +79,10 @@ def after_reset(ranges: Ranges, watermark: int, offset: int) -> Ranges:
 
 def with_skipped(cursor: CursorState, offset: int, end_offset: int) -> CursorState:
     """Record the offsets that a reset to `offset` certainly skips. `end_offset` is the end of the queue."""
+    # If it is unknown how far the group has ever read, any offset of the queue may have been delivered.
     is_unknown = cursor.offsets is not None or (cursor.reset_ms and cursor.reached_offset is None)
     reached = end_offset if is_unknown else max(cursor.next_offset, cursor.reached_offset or 0)
     # At the limit, drop the oldest range. Merging two ranges would mark the offsets between them as skipped.
-    skipped = after_reset(cursor.skipped[1 - RANGES_MAX :], reached, offset)
+    newest = cursor.skipped[-(RANGES_MAX - 1) :]
+    skipped = after_reset(newest, reached, offset)
     return replace(cursor, skipped=skipped, reached_offset=reached, followed_until=min(cursor.followed_until, offset))

@@ -51,7 +51,8 @@ def waiting(draft: Draft, message_id: bytes) -> tuple[DelayedState, int] | None:
     if delayed is None:
         return None
     record = keys.position_in_frame(message_id) - delayed.source.first_position
-    return (delayed, record) if bits.unpack(delayed.selected) >> record & 1 else None
+    is_waiting = (bits.unpack(delayed.selected) >> record) & 1
+    return (delayed, record) if is_waiting else None
 
 
 def topic_of(draft: Draft, message_id: bytes) -> str:
@@ -86,10 +87,13 @@ def _cancel_records(draft: Draft, state: QueueState, key: bytes, delayed: Delaye
 def _remove_records(draft: Draft, state: QueueState, key: bytes, delayed: DelayedState, records: int) -> QueueState:
     """Remove one record or all records of the DelayedState at `key`. Return its queue, which the caller must store."""
     rest = None
-    if left := bits.unpack(delayed.selected) ^ records:
-        at = (left & bits.full(bits.first(records))).bit_count() * keys.NUMBER_BYTES
-        key_hashes = delayed.key_hashes[:at] + delayed.key_hashes[at + keys.NUMBER_BYTES :]
-        rest = replace(delayed, selected=bits.pack(left), key_hashes=key_hashes)
+    remaining = bits.unpack(delayed.selected) ^ records
+    if remaining:
+        # Only one record is removed. Cut out its key hash, which follows those of the records before it.
+        records_before = remaining & bits.full(bits.first(records))
+        start = records_before.bit_count() * keys.NUMBER_BYTES
+        key_hashes = delayed.key_hashes[:start] + delayed.key_hashes[start + keys.NUMBER_BYTES :]
+        rest = replace(delayed, selected=bits.pack(remaining), key_hashes=key_hashes)
     else:
         index, batch = keys.half_name(key)
         draft.release_body(index)
@@ -122,7 +126,10 @@ def _why_not_delayed(draft: Draft, message_id: bytes) -> Rejection:
 
 def _batch_of(draft: Draft, message_id: bytes) -> FrameBatch | None:
     frame = draft.get(keys.FRAMES + message_id[keys.MESSAGE_FRAME], FrameState)
-    for batch in () if frame is None else frame.batches:
-        if 0 <= keys.position_in_frame(message_id) - batch.source.first_position < batch.source.reference.count:
+    if frame is None:
+        return None
+    for batch in frame.batches:
+        record = keys.position_in_frame(message_id) - batch.source.first_position
+        if 0 <= record < batch.source.reference.count:
             return batch
     return None

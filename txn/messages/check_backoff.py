@@ -1,6 +1,7 @@
 """The backoff between checks of a half batch in doubt, shared by every check scheduler.
 
-`share` is a random number in [0, 1) that the caller supplies as jitter.
+`jitter` is a random number in [0, 1) from the caller. It spreads the checks of batches that were prepared together, and
+only ever shortens a wait, so that the limits hold.
 """
 
 from __future__ import annotations
@@ -16,15 +17,15 @@ UNKNOWN_WAIT_MS_MAX = 10_000
 """A producer that answers UNKNOWN has a database transaction still open, so it will know the outcome soon."""
 
 
-def back_off_ms(prepared_ms: int, now_ms: int, share: float, wait_ms_max: int = WAIT_MS_MAX) -> int:
+def back_off_ms(prepared_ms: int, now_ms: int, jitter: float, wait_ms_max: int = WAIT_MS_MAX) -> int:
     """Return the wait after a check: the age of the half batch, clamped and jittered.
 
     Waiting as long as the batch is old doubles the wait with each check, without a stored counter.
     """
-    plain_ms = min(max(now_ms - prepared_ms, WAIT_MS_MIN), wait_ms_max)
-    return int(plain_ms * (0.8 + 0.2 * share))
+    wait_ms = min(max(now_ms - prepared_ms, WAIT_MS_MIN), wait_ms_max)
+    return int(wait_ms * (0.8 + 0.2 * jitter))
 
 
-def unknown_wait_ms(share: float) -> int:
+def unknown_wait_ms(jitter: float) -> int:
     """Return the wait after an UNKNOWN answer."""
-    return int(UNKNOWN_WAIT_MS_MAX * (0.5 + 0.5 * share))
+    return int(UNKNOWN_WAIT_MS_MAX * (0.5 + 0.5 * jitter))

@@ -50,7 +50,7 @@ def decided(draft: Draft, half: HalfState, count: int) -> None:
     if half.inherited:
         _count_inherited(draft, -count)
     if half.unanswered >= UNANSWERED_MAX:
-        _count(draft, -count)
+        _count_unanswered(draft, -count)
 
 
 def inherit(draft: Draft, half: HalfState, inherited: Inherited) -> HalfState:
@@ -59,9 +59,9 @@ def inherit(draft: Draft, half: HalfState, inherited: Inherited) -> HalfState:
     Its count of unanswered checks restarts at 0.
     """
     after = replace(half, inherited=inherited, unanswered=0)
-    _mark(draft, half, after)
+    _update_unanswered_mark(draft, half, after)
     if not half.inherited:
-        _count_inherited(draft, _in_doubt(half))
+        _count_inherited(draft, _in_doubt_count(half))
     if inherited is Inherited.INCOMPLETE:
         draft.delete(_key(half))
     draft.put(keys.half_key(half.source.reference.index, half.source.reference.batch), after)
@@ -76,13 +76,14 @@ def record_checks(draft: Draft, command: RecordChecks) -> Done:
             continue
         draft.delete(_key(half))
         after = _checked(half, check, draft.stamped_ms)
-        _mark(draft, half, after)
+        _update_unanswered_mark(draft, half, after)
         draft.put(keys.half_key(check.index, check.batch), after)
         schedule(draft, after)
     return Done()
 
 
 def _checked(half: HalfState, check: CheckSent, now_ms: int) -> HalfState:
+    # 0 would mean that nothing is left in doubt.
     next_check_ms = max(check.next_check_ms, 1)
     if check.answered:
         return replace(half, next_check_ms=next_check_ms, unanswered=0, unknown=half.unknown + 1)
@@ -99,18 +100,19 @@ def _checked(half: HalfState, check: CheckSent, now_ms: int) -> HalfState:
     )
 
 
-def _mark(draft: Draft, before: HalfState, after: HalfState) -> None:
+def _update_unanswered_mark(draft: Draft, before: HalfState, after: HalfState) -> None:
     """Add or remove the unanswered mark when the count of consecutive unanswered checks crosses the threshold."""
-    was, now = before.unanswered >= UNANSWERED_MAX, after.unanswered >= UNANSWERED_MAX
-    if now and not was:
+    was_marked = before.unanswered >= UNANSWERED_MAX
+    is_marked = after.unanswered >= UNANSWERED_MAX
+    if is_marked and not was_marked:
         draft.put(_unanswered_key(after), MARK)
-        _count(draft, _in_doubt(after))
-    elif was and not now:
+        _count_unanswered(draft, _in_doubt_count(after))
+    elif was_marked and not is_marked:
         draft.delete(_unanswered_key(after))
-        _count(draft, -_in_doubt(after))
+        _count_unanswered(draft, -_in_doubt_count(after))
 
 
-def _count(draft: Draft, change: int) -> None:
+def _count_unanswered(draft: Draft, change: int) -> None:
     counts = draft.counts()
     draft.put_counts(replace(counts, unanswered=counts.unanswered + change))
 
@@ -120,7 +122,7 @@ def _count_inherited(draft: Draft, change: int) -> None:
     draft.put_counts(replace(counts, inherited=counts.inherited + change))
 
 
-def _in_doubt(half: HalfState) -> int:
+def _in_doubt_count(half: HalfState) -> int:
     decided = bits.unpack(half.committed) | bits.unpack(half.rolled_back)
     return half.source.reference.count - decided.bit_count()
 

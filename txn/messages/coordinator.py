@@ -26,7 +26,7 @@ from tallymq.txn.model.commands import Confirm, Inquire, PrepareCoordinator, Pre
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Answers, Done, Rejection
 from tallymq.txn.model.state import MARK, CoordinatorState, FenceState, FrameState, HalfState, Mark
-from tallymq.txn.model.types import Participant, Role, TransactionState
+from tallymq.txn.model.types import Coordinator, Participant, Role, TransactionState
 
 FIRST = 1
 """The bit of a coordinator's first record, which represents the whole transaction."""
@@ -52,7 +52,7 @@ def rejection_of(draft: Draft, command: PrepareCoordinator | PrepareParticipant)
 def store(draft: Draft, command: PrepareCoordinator, first: HalfState) -> None:
     """Store the participant list under the coordinator's first half batch."""
     reference = first.source.reference
-    state = CoordinatorState(tuple(dict.fromkeys(command.participants)), 0)
+    state = CoordinatorState(tuple(dict.fromkeys(command.participants)), unconfirmed=0)
     draft.put(keys.coordinator_key(reference.index, reference.batch), state)
 
 
@@ -78,11 +78,12 @@ def local_participants(draft: Draft, half: HalfState) -> dict[Participant, HalfS
     state = _state(draft, half.source.reference.index, half.source.reference.batch)
     listed = () if state is None else state.participants
     found: dict[Participant, HalfState] = {}
-    for one in sorted(listed, key=lambda each: (each.index, each.batch)):
-        other = draft.get(keys.half_key(one.index, one.batch), HalfState)
-        name, owner = (one.shard, half.source.instance, half.source.sequence), (half.producer_group, half.principal)
+    owner = (half.producer_group, half.principal)
+    for participant in sorted(listed, key=lambda each: (each.index, each.batch)):
+        other = draft.get(keys.half_key(participant.index, participant.batch), HalfState)
+        name = (participant.shard, half.source.instance, half.source.sequence)
         if other is not None and is_part_of(other, name, owner) and outcome(other) is TransactionState.IN_DOUBT:
-            found[one] = other
+            found[participant] = other
     return found
 
 
@@ -99,13 +100,16 @@ def is_part_of(half: HalfState, name: tuple[int, int, int], owner: tuple[str, st
 
 def queue_decision(draft: Draft, half: HalfState, decided: Container[Participant]) -> None:
     """Queue the decision for delivery to every participant except those already `decided` in this entry."""
-    index, batch = half.source.reference.index, half.source.reference.batch
+    index = half.source.reference.index
+    batch = half.source.reference.batch
     state = _state(draft, index, batch)
-    waiting = [] if state is None else [one for one in state.participants if one not in decided]
-    if state is None or not waiting:
+    if state is None:
         return
-    for one in waiting:
-        draft.put(keys.undelivered_key(one.shard, index, batch, one.index, one.batch), MARK)
+    waiting = [participant for participant in state.participants if participant not in decided]
+    if not waiting:
+        return
+    for participant in waiting:
+        draft.put(keys.undelivered_key(participant.shard, index, batch, participant.index, participant.batch), MARK)
     draft.put(keys.coordinator_key(index, batch), replace(state, unconfirmed=len(waiting)))
     draft.cross_shard_due(draft.stamped_ms)
 
@@ -143,19 +147,24 @@ def inquire(draft: Draft, command: Inquire) -> Answers:
 
 
 def _answer(draft: Draft, question: Question) -> TransactionState:
-    name = question.coordinator
-    frame = draft.get(keys.frame_key(name.instance, name.sequence), FrameState)
-    first = None if frame is None or not frame.prepared else frame.batches[0].source.reference
-    half = None if first is None else draft.get(keys.half_key(first.index, first.batch), HalfState)
+    half = _first_half(draft, question.coordinator)
     owner = (question.producer_group, question.principal)
     if half is None or half.role is not Role.COORDINATOR or (half.producer_group, half.principal) != owner:
         _fence(draft, question)
         return TransactionState.ROLLED_BACK
-    assert first is not None, "the half batch was found through this reference"
-    state = _state(draft, first.index, first.batch)
+    state = _state(draft, half.source.reference.index, half.source.reference.batch)
     if state is None or question.participant not in state.participants:
         return TransactionState.ROLLED_BACK
     return outcome(half)
+
+
+def _first_half(draft: Draft, name: Coordinator) -> HalfState | None:
+    """Return the first half batch of the named frame, or None if no such batch is stored."""
+    frame = draft.get(keys.frame_key(name.instance, name.sequence), FrameState)
+    if frame is None or not frame.prepared:
+        return None
+    reference = frame.batches[0].source.reference
+    return draft.get(keys.half_key(reference.index, reference.batch), HalfState)
 
 
 def outcome(half: HalfState) -> TransactionState:
@@ -174,19 +183,19 @@ def _fence(draft: Draft, question: Question) -> None:
     fence = draft.get(key, FenceState)
     if fence is None or fence.deadline_ms < name.deadline_ms:
         draft.put(key, FenceState(name.deadline_ms))
-        part = keys.fence_part(name.instance, name.sequence, question.principal)
-        draft.put_timer(name.deadline_ms + 1, keys.Timer.FENCE, part)
+        target = keys.fence_part(name.instance, name.sequence, question.principal)
+        draft.put_timer(name.deadline_ms + 1, keys.Timer.FENCE, target)
 
 
-def forget_fence(draft: Draft, part: bytes) -> None:
+def forget_fence(draft: Draft, target: bytes) -> None:
     """Delete a FenceState whose deadline has passed. From then on, the coordinator's frame is rejected as too late."""
-    key = keys.FENCES + part
+    key = keys.FENCES + target
     fence = draft.get(key, FenceState)
     if fence is not None and draft.stamped_ms > fence.deadline_ms:
         # If a recent jump of the shard's time were undone, the deadline could lie in the future again. Keep the
         # FenceState until the deadline has passed even without those jumps.
         left_ms = fence.deadline_ms + 1 - jumps.certain_ms(draft, draft.stamped_ms)
         if left_ms > 0:
-            draft.put_timer(draft.stamped_ms + left_ms, keys.Timer.FENCE, part)
+            draft.put_timer(draft.stamped_ms + left_ms, keys.Timer.FENCE, target)
         else:
             draft.delete(key)

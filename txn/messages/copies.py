@@ -62,6 +62,7 @@ def _with_times_of(position: MirrorPosition, copies: tuple[Copy, ...]) -> Mirror
     for copy in copies:
         time_ms = copy.origin.visible_time_ms
         if time_ms < highest_ms:
-            disorder = Disorder(min(time_ms, disorder.lowest_ms) if disorder else time_ms, highest_ms)
+            lowest_ms = min(time_ms, disorder.lowest_ms) if disorder else time_ms
+            disorder = Disorder(lowest_ms, highest_ms)
         highest_ms = max(highest_ms, time_ms)
     return replace(position, highest_ms=highest_ms, disorder=disorder)

@@ -20,7 +20,7 @@ def due_later(times: bytes, selected: int, now_ms: int) -> dict[int, int]:
     later: dict[int, int] = {}
     while selected:
         position = bits.first(selected)
-        selected &= selected - 1
+        selected ^= 1 << position
         start = position * keys.NUMBER_BYTES
         due_ms = int.from_bytes(times[start : start + keys.NUMBER_BYTES], "big")
         if due_ms > now_ms:
@@ -33,35 +33,38 @@ def delay(
 ) -> int:
     """Store records until their delivery times, and return their bits.
 
-    `key_hashes` has the packed hashes of the whole batch on a key-ordered queue, and is empty otherwise.
+    `later` is the result of `due_later`. `key_hashes` has the packed hashes of the whole batch on a key-ordered queue,
+    and is empty otherwise.
     """
     if not later:
         return 0
     queue = load(draft, topic, number)
     queue_id = keys.queue_id_of(queue.topic_id, number)
     reference = source.reference
-    kept, is_indexed = 0, delayed_index.is_enabled(draft)
-    is_dated = draft.machine_version() >= MACHINE_VERSION_15
+    delayed_records = 0
+    is_indexed = delayed_index.is_enabled(draft)
+    stores_publish_time = draft.machine_version() >= MACHINE_VERSION_15
     for due_ms, selected in later.items():
         key = keys.delayed_key(queue_id, due_ms, reference.index, reference.batch)
+        # An earlier decision may have committed other records of this batch with the same delivery time.
         before = draft.get(key, DelayedState)
         known = bits.unpack(before.selected) if before is not None else 0
-        packed = _merged(before.key_hashes if before is not None else b"", known, selected, key_hashes)
+        packed = _merge_key_hashes(before.key_hashes if before is not None else b"", known, selected, key_hashes)
         stored = placement.narrowed(source, known | selected) if len(source.priorities) > 1 else source
         after = DelayedState(topic, bits.pack(known | selected), stored, packed)
-        if is_dated:
+        if stores_publish_time:
             after = replace(after, published_ms=published_ms, added_index=draft.index)
         usage.put(draft, key, before, after)
         queue = recounted(queue, before, after)
         if before is None:
             draft.need_body(reference.index)
-            rest = queue_id + keys.half_part(reference.index, reference.batch)
-            draft.put_timer(due_ms, keys.Timer.DELAYED, rest)
+            target = queue_id + keys.half_part(reference.index, reference.batch)
+            draft.put_timer(due_ms, keys.Timer.DELAYED, target)
         if is_indexed:
             delayed_index.add(draft, key, topic, source, selected)
-        kept |= selected
+        delayed_records |= selected
     draft.put(keys.queue_key(topic, number), queue)
-    return kept
+    return delayed_records
 
 
 def recounted(queue: QueueState, before: DelayedState | None, after: DelayedState | None) -> QueueState:
@@ -77,7 +80,7 @@ def recounted(queue: QueueState, before: DelayedState | None, after: DelayedStat
     return queue
 
 
-def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
+def _merge_key_hashes(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
     """Merge the key hashes of the records `more` into `packed`, which has the key hashes of the records `known`.
 
     `key_hashes` has the packed hashes of the whole batch. Nothing is unpacked, so deciding a batch record by record
@@ -86,18 +89,19 @@ def _merged(packed: bytes, known: int, more: int, key_hashes: bytes) -> bytes:
     if not key_hashes:
         return b""
     parts: list[bytes] = []
-    taken = 0
+    copied_until = 0
     for first, count in bits.runs(more):
-        below = (known & bits.full(first)).bit_count() * keys.NUMBER_BYTES
-        parts += packed[taken:below], key_hashes[first * keys.NUMBER_BYTES : (first + count) * keys.NUMBER_BYTES]
-        taken = below
-    return b"".join([*parts, packed[taken:]])
+        insert_at = (known & bits.full(first)).bit_count() * keys.NUMBER_BYTES
+        inserted = key_hashes[first * keys.NUMBER_BYTES : (first + count) * keys.NUMBER_BYTES]
+        parts += [packed[copied_until:insert_at], inserted]
+        copied_until = insert_at
+    return b"".join([*parts, packed[copied_until:]])
 
 
-def release(draft: Draft, due_ms: int, rest: bytes) -> None:
+def release(draft: Draft, due_ms: int, target: bytes) -> None:
     """Append delayed records that are now due, or put them in their hold queues on a key-ordered queue."""
-    queue_id = rest[keys.QUEUE_ID]
-    index, batch = keys.half_name(rest)
+    queue_id = target[keys.QUEUE_ID]
+    index, batch = keys.half_name(target)
     key = keys.delayed_key(queue_id, due_ms, index, batch)
     delayed = draft.get(key, DelayedState)
     if delayed is None:

@@ -30,13 +30,14 @@ def is_complete(draft: Draft) -> bool:
 
 
 def message_id(source: Source, record: int) -> bytes:
-    """Return the id of a batch's record."""
+    """Return the id of a batch's record: its frame's identity, then its position in that frame."""
     return keys.half_part(source.instance, source.sequence) + (source.first_position + record).to_bytes(4, "big")
 
 
 def entry_of(key: bytes, topic: str, *, cancelled: bool) -> DelayedId:
     """Return the index entry for the messages of the DelayedState at `key`."""
-    return DelayedId(topic, key[keys.KEY_QUEUE_ID], keys.delayed_due_ms(key), *keys.half_name(key), cancelled)
+    index, batch = keys.half_name(key)
+    return DelayedId(topic, key[keys.KEY_QUEUE_ID], keys.delayed_due_ms(key), index, batch, cancelled)
 
 
 def add(draft: Draft, key: bytes, topic: str, source: Source, selected: int, *, cancelled: bool = False) -> None:
@@ -52,16 +53,16 @@ def forget_at(draft: Draft, due_ms: int, source: Source, selected: int) -> None:
         draft.put_timer(due_ms, keys.Timer.FORGET_DELAYED_IDS, message_id(source, 0) + bits.pack(selected))
 
 
-def forgotten(rest: bytes) -> int:
-    """Return the bits of the records that a timer set by `forget_at` removes. `rest` is the timer's target."""
-    return bits.unpack(rest[keys.MESSAGE_ID_BYTES :])
+def forgotten(target: bytes) -> int:
+    """Return the bits of the records that a timer set by `forget_at` removes."""
+    return bits.unpack(target[keys.MESSAGE_ID_BYTES :])
 
 
-def forget(draft: Draft, rest: bytes) -> None:
-    """Remove the index entries of a timer that `forget_at` set. `rest` is the timer's target."""
-    frame = rest[keys.MESSAGE_FRAME]
-    first_position = keys.position_in_frame(rest[: keys.MESSAGE_ID_BYTES])
-    for record in bits.numbers(forgotten(rest)):
+def forget(draft: Draft, target: bytes) -> None:
+    """Remove the index entries of a timer that `forget_at` set."""
+    frame = target[keys.MESSAGE_FRAME]
+    first_position = keys.position_in_frame(target[: keys.MESSAGE_ID_BYTES])
+    for record in bits.numbers(forgotten(target)):
         draft.delete(keys.DELAYED_IDS + frame + (first_position + record).to_bytes(4, "big"))
 
 
@@ -80,6 +81,7 @@ def resume(draft: Draft, start: bytes) -> None:
         add(draft, key, delayed.topic, delayed.source, selected)
         count += selected.bit_count()
         if count >= INDEXED_AT_ONCE:
-            draft.put_timer(draft.stamped_ms, keys.Timer.INDEX_DELAYED, key + b"\0")
+            next_key = key + b"\0"
+            draft.put_timer(draft.stamped_ms, keys.Timer.INDEX_DELAYED, next_key)
             return
     draft.delete(keys.DELAYED_UNINDEXED)

@@ -42,7 +42,7 @@ OLD_DELIVERY_AHEAD_MS_MAX = 40 * 24 * 60 * 60 * 1000
 _PUBLISHES = frozenset((Publish, PublishOnce, PublishEach))
 
 
-def known(draft: Draft, frame: Publish | Prepare) -> FrameState | Rejection | None:
+def find_duplicate(draft: Draft, frame: Publish | Prepare) -> FrameState | Rejection | None:
     """Return the deduplication record of a duplicate, a rejection, or None if the frame is new and may be stored."""
     identity = frame.identity
     stored = draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState)
@@ -108,28 +108,29 @@ def _kept_until_ms(draft: Draft, state: FrameState) -> int:
 def _delete(draft: Draft, key: bytes, state: FrameState) -> None:
     draft.delete(key)
     if state.request_id or state.record_request_ids:
-        usage.requests_changed(draft, state, -1)
+        usage.requests_changed(draft, state, sign=-1)
     if state.request_id:
         draft.delete(keys.request_key(state.principal, state.request_id))
     for request_id in state.record_request_ids:
         draft.delete(keys.request_key(state.principal, request_id))
 
 
-def keep_for_request(draft: Draft, identity: Identity, request: Request, of_records: tuple[str, ...] = ()) -> None:
+def keep_for_request(draft: Draft, identity: Identity, request: Request, record_ids: tuple[str, ...] = ()) -> None:
     """Keep the deduplication record of a newly stored frame for at least the request's window.
 
-    The request id is deleted together with that record. If the frame has a request id for each record, `of_records`
+    The request id is deleted together with that record. If the frame has a request id for each record, `record_ids`
     lists them, and they take the place of `request.id`.
     """
-    instance, sequence = identity.instance, identity.sequence
+    instance = identity.instance
+    sequence = identity.sequence
     state = draft.get(keys.frame_key(instance, sequence), FrameState)
     assert state is not None, "the frame was just stored"
     if state.halves_left == 0:
         draft.delete(keys.timer_key(state.deadline_ms + 1, keys.Timer.FRAME, keys.half_part(instance, sequence)))
     deadline_ms = max(state.deadline_ms, draft.stamped_ms + request.window_ms)
-    own = "" if of_records else request.id
-    state = replace(state, deadline_ms=deadline_ms, request_id=own, record_request_ids=of_records)
-    usage.requests_changed(draft, state, 1)
+    request_id = "" if record_ids else request.id
+    state = replace(state, deadline_ms=deadline_ms, request_id=request_id, record_request_ids=record_ids)
+    usage.requests_changed(draft, state, sign=1)
     _store(draft, instance, sequence, state)
 
 
@@ -156,14 +157,15 @@ def _is_same_batch(stored: FrameBatch, batch: Batch) -> bool:
     )
 
 
-class _Listed(Struct, frozen=True):
+class _ParticipantList(Struct, frozen=True):
     participants: tuple[Participant, ...]
 
 
 def cross_shard_crc32(frame: Publish | Prepare) -> int:
     """Return the checksum of a frame's coordinator or participant list, or 0 if it has neither."""
+    # The seeds 1 and 2 tell the two roles apart. A checksum that happens to be 0 becomes 1.
     if isinstance(frame, PrepareCoordinator):
-        return crc32(encode(_Listed(frame.participants)), 1) or 1
+        return crc32(encode(_ParticipantList(frame.participants)), 1) or 1
     if isinstance(frame, PrepareParticipant):
         return crc32(encode(frame.coordinator), 2) or 1
     return 0
@@ -206,7 +208,8 @@ def sources(draft: Draft, frame: Publish | Prepare, batch_first: int) -> list[So
     """Return the source of each batch; `batch_first` is the number of the frame's first batch within the entry."""
     made: list[Source] = []
     position = 0
-    identity, is_plain = frame.identity, type(frame) in _PUBLISHES
+    identity = frame.identity
+    is_plain = type(frame) in _PUBLISHES
     for number, batch in enumerate(frame.batches, batch_first):
         reference = Reference(draft.index, number, batch.start, batch.length, batch.crc32c, batch.count)
         made.append(Source(reference, identity.instance, identity.sequence, position, batch.priorities, None, is_plain))
@@ -233,17 +236,15 @@ def remember(draft: Draft, frame: Publish | Prepare, batches: list[FrameBatch]) 
 
 def stored_reply(state: FrameState, *, repeated: bool) -> Stored:
     """Return the result for a publish frame."""
-    return Stored(
-        tuple(
-            [
-                StoredBatch(
-                    batch.queue if batch.moved_to is None else batch.moved_to, batch.first_offset, batch.visible_count
-                )
-                for batch in state.batches
-            ]
-        ),
-        repeated,
-    )
+    batches = [
+        StoredBatch(
+            queue=batch.queue if batch.moved_to is None else batch.moved_to,
+            first_offset=batch.first_offset,
+            visible_count=batch.visible_count,
+        )
+        for batch in state.batches
+    ]
+    return Stored(tuple(batches), repeated)
 
 
 def prepared_reply(state: FrameState, *, repeated: bool) -> Prepared:

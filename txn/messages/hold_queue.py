@@ -42,7 +42,7 @@ def pack(key_hashes: Iterable[int]) -> bytes:
 
 def unpack(packed: bytes) -> tuple[int, ...]:
     """Decode the result of `pack`."""
-    return struct.unpack(f">{len(packed) >> 3}Q", packed)
+    return struct.unpack(f">{len(packed) // keys.NUMBER_BYTES}Q", packed)
 
 
 def hashes_of(selected: int, packed: bytes) -> KeyHashes:
@@ -65,7 +65,8 @@ def hold_back(draft: Draft, topic: str, number: int, source: Source, published: 
     state = queue.load(draft, topic, number)
     if not state.in_doubt and not state.held:
         return 0
-    queue_id, reference = keys.queue_id_of(state.topic_id, number), source.reference
+    queue_id = keys.queue_id_of(state.topic_id, number)
+    reference = source.reference
     has_queue: dict[int, bool] = {}
     held = 0
     for record, key_hash in published.items():
@@ -84,7 +85,8 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
 
     Messages that become visible are collected in the draft, and `append_freed` gives them their offsets.
     """
-    queue_id, reference = keys.queue_id_of(queue.load(draft, topic, number).topic_id, number), source.reference
+    queue_id = keys.queue_id_of(queue.load(draft, topic, number).topic_id, number)
+    reference = source.reference
     for record, key_hash in gone.items():
         draft.delete(keys.hold_key(queue_id, key_hash, reference.index, reference.batch, record))
     for record, key_hash in due.items():
@@ -93,14 +95,17 @@ def settle(draft: Draft, topic: str, number: int, source: Source, *, due: KeyHas
     _advance(draft, topic, number, dict.fromkeys([*gone.values(), *due.values()]))
 
 
-def resume(draft: Draft, rest: bytes) -> None:
-    """Continue to release a hold queue after an earlier entry stopped at `FREED_MAX`. `rest` identifies the queue."""
-    queue_id, key_hash = keys.hold_target(rest)
+def resume(draft: Draft, target: bytes) -> None:
+    """Continue to release a hold queue after an earlier entry stopped at `FREED_MAX`."""
+    queue_id, key_hash = keys.hold_target(target)
     start = keys.hold_prefix(queue_id, key_hash)
     front = draft.range(start, keys.end_of(start), 1, HoldState)
-    if not front or not front[0][1].held:
+    if not front:
         return
-    index, batch, _ = keys.hold_message(front[0][0])
+    key, message = front[0]
+    if not message.held:
+        return
+    index, batch, _ = keys.hold_message(key)
     held = draft.get(keys.held_key(queue_id, index, batch), HeldState)
     assert held is not None, "a held message without its HeldState"
     _advance(draft, held.topic, keys.queue_number_of(queue_id), [key_hash])
@@ -108,7 +113,8 @@ def resume(draft: Draft, rest: bytes) -> None:
 
 def append_freed(draft: Draft) -> None:
     """Give released messages their offsets, as one queue entry per batch, in storage order."""
-    freed, draft.freed = draft.freed, {}
+    freed = draft.freed
+    draft.freed = {}
     for name in sorted(freed):
         batch = freed[name]
         records = dict(sorted(batch.key_hashes.items()))
@@ -120,13 +126,16 @@ def _hold(draft: Draft, topic: str, number: int, source: Source, selected: int) 
     if selected == 0:
         return
     state = queue.load(draft, topic, number)
-    index, batch = source.reference.index, source.reference.batch
+    index = source.reference.index
+    batch = source.reference.batch
     key = keys.held_key(keys.queue_id_of(state.topic_id, number), index, batch)
     before = draft.get(key, HeldState)
-    multi_per_key = selected | (bits.unpack(before.selected) if before is not None else 0)
+    records = selected
     if before is None:
         draft.need_body(index)
-    usage.put(draft, key, before, HeldState(topic, bits.pack(multi_per_key), source))
+    else:
+        records |= bits.unpack(before.selected)
+    usage.put(draft, key, before, HeldState(topic, bits.pack(records), source))
     draft.put(keys.queue_key(topic, number), replace(state, held=state.held + selected.bit_count()))
 
 
@@ -134,15 +143,15 @@ def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -
     """Release the decided messages at the front of these keys' hold queues."""
     state = queue.load(draft, topic, number)
     queue_id = keys.queue_id_of(state.topic_id, number)
-    freed: dict[tuple[int, int], dict[int, int]] = {}
+    freed: dict[tuple[int, int], dict[int, int]] = {}  # The KeyHashes of each (index, batch).
     count = 0
-    fronts = ((key_hash, message) for key_hash in key_hashes for message in _front(draft, queue_id, key_hash))
+    fronts = ((key_hash, message) for key_hash in key_hashes for message in _pop_front(draft, queue_id, key_hash))
     # Stop once every held message is released, which usually avoids a further range read.
     for key_hash, (index, batch, record) in islice(fronts, state.held):
         freed.setdefault((index, batch), {})[record] = key_hash
         count += 1
-    for name, records in freed.items():
-        key = keys.held_key(queue_id, *name)
+    for (index, batch), records in freed.items():
+        key = keys.held_key(queue_id, index, batch)
         held = draft.get(key, HeldState)
         assert held is not None, "a held message without its HeldState"
         left = bits.unpack(held.selected) ^ bits.of(records)
@@ -150,24 +159,26 @@ def _advance(draft: Draft, topic: str, number: int, key_hashes: Iterable[int]) -
             usage.put(draft, key, held, replace(held, selected=bits.pack(left)))
         else:
             usage.put(draft, key, held, None)
-            draft.release_body(name[0])
-        known = draft.freed.setdefault(name, Freed(topic, number, held.source, {}))
+            draft.release_body(index)
+        known = draft.freed.setdefault((index, batch), Freed(topic, number, held.source, {}))
         known.key_hashes.update(records)
     if count:
         draft.put(keys.queue_key(topic, number), replace(state, held=state.held - count))
 
 
-def _front(draft: Draft, queue_id: bytes, key_hash: int) -> Iterator[tuple[int, int, int]]:
+def _pop_front(draft: Draft, queue_id: bytes, key_hash: int) -> Iterator[tuple[int, int, int]]:
     """Remove and yield (index, batch, record) of each held message ahead of the first one in doubt."""
     start = keys.hold_prefix(queue_id, key_hash)
     end = keys.end_of(start)
     # Read one key first: if it is in doubt, reading on might scan the tombstones of many rolled-back messages.
-    chunk, is_first = 1, True
+    chunk = 1
+    is_first = True
     while True:
         found = draft.range(start, end, chunk, HoldState)
         for key, message in found:
             if not message.held:
                 return
+            # A key's first message is always released. Only those that were blocked behind it count towards the limit.
             if not is_first:
                 if draft.freed_count >= FREED_MAX:
                     draft.put_timer(draft.stamped_ms, keys.Timer.HOLD_QUEUE, queue_id + keys.number_part(key_hash))
@@ -178,5 +189,6 @@ def _front(draft: Draft, queue_id: bytes, key_hash: int) -> Iterator[tuple[int, 
             yield keys.hold_message(key)
         if len(found) < chunk:
             return
-        start = found[-1][0] + b"\0"
+        last_key, _ = found[-1]
+        start = last_key + b"\0"
         chunk = min(chunk * 4, _CHUNK_MAX)

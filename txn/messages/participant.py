@@ -26,7 +26,8 @@ def _resolve_one(draft: Draft, resolution: Resolution) -> Rejection | None:
     if half is None:
         return Rejection.HANDLE_EXPIRED
     sender = resolution.coordinator
-    name, owner = (sender.shard, sender.instance, sender.sequence), (resolution.producer_group, resolution.principal)
+    name = (sender.shard, sender.instance, sender.sequence)
+    owner = (resolution.producer_group, resolution.principal)
     if not coordinator.is_part_of(half, name, owner):
         return Rejection.WRONG_HANDLE
     wanted = TransactionState.COMMITTED if resolution.commit else TransactionState.ROLLED_BACK

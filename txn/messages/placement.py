@@ -44,7 +44,8 @@ def parts_of(queue: QueueState, number: int, source: Source, selected: int, key_
     hashes: dict[int, dict[int, bytes]] = {}
     for position, record in enumerate(bits.numbers(selected)):
         packed = keys.packed_part(key_hashes, position)
-        hashes.setdefault(keys.number_at(packed, 0) % queue.split.queue_count, {})[record] = packed
+        target = keys.number_at(packed, 0) % queue.split.queue_count
+        hashes.setdefault(target, {})[record] = packed
     return {target: (bits.of(records), b"".join(records.values())) for target, records in hashes.items()}
 
 
@@ -55,8 +56,11 @@ def narrowed(source: Source, selected: int) -> Source:
 
 
 def _by_priority(priorities: bytes, selected: int) -> dict[int, int]:
+    """Return the `selected` records of each priority. `priorities` has a byte for each record, or one for all."""
     if len(priorities) == 1:
         return {priorities[0]: selected}
+    # Parsing a binary number avoids a loop over the records. Record 0 is the lowest bit, so it must be the last digit.
+    # For example, the priorities (7, 7, 2) give "011" for priority 7.
     digits = priorities[::-1]
     found = {each: int(digits.translate(_DIGITS[each]), 2) & selected for each in sorted(set(priorities), reverse=True)}
     return {priority: records for priority, records in found.items() if records}

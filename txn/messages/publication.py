@@ -13,11 +13,11 @@ from tallymq.txn.model.state import FrameBatch
 
 def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Rejection:
     """Store a frame; `batch_first` is the number of its first batch within the entry."""
-    known = frame.known(draft, command)
-    if isinstance(known, Rejection):
-        return known
-    if known is not None:
-        return frame.stored_reply(known, repeated=True)
+    duplicate = frame.find_duplicate(draft, command)
+    if isinstance(duplicate, Rejection):
+        return duplicate
+    if duplicate is not None:
+        return frame.stored_reply(duplicate, repeated=True)
     queues = frame.queues_for(draft, command)
     if isinstance(queues, Rejection):
         return queues
@@ -27,6 +27,7 @@ def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Reject
     stored: list[FrameBatch] = []
     for batch, source, state in zip(command.batches, frame.sources(draft, command, batch_first), queues, strict=True):
         key_hashes = hold_queue.pack(batch.key_hashes) if state.ordered_by_key else b""
+        # Start with all records, then take out those that are delayed and those that wait behind their key.
         visible = bits.full(batch.count)
         times_crc32 = 0
         if batch.delivery_times_ms:
@@ -34,17 +35,19 @@ def publish(draft: Draft, command: Publish, batch_first: int) -> Stored | Reject
             times_crc32 = frame.times_crc32(batch)
             later = delayed.due_later(times, visible, draft.stamped_ms)
             visible ^= delayed.delay(draft, batch.topic, batch.queue, source, later, key_hashes, draft.stamped_ms)
-        packed = b""
+        visible_hashes = b""
         if key_hashes:
             due = hold_queue.hashes_of(visible, key_hashes)
             visible ^= hold_queue.hold_back(draft, batch.topic, batch.queue, source, due)
-            packed = hold_queue.pack(hold_queue.hashes_of(visible, key_hashes).values())
-        place = queue.append(draft, batch.topic, batch.queue, source, visible, packed)
+            visible_hashes = hold_queue.pack(hold_queue.hashes_of(visible, key_hashes).values())
+        place = queue.append(draft, batch.topic, batch.queue, source, visible, visible_hashes)
         if place is None:
+            # The records went to several queues, so the reply cannot give one range of offsets.
             stored.append(FrameBatch(batch.topic, batch.queue, times_crc32, source))
         else:
-            moved_to = None if place[0] == batch.queue else place[0]
+            queue_number, first_offset = place
+            moved_to = None if queue_number == batch.queue else queue_number
             stored.append(
-                FrameBatch(batch.topic, batch.queue, times_crc32, source, place[1], visible.bit_count(), moved_to)
+                FrameBatch(batch.topic, batch.queue, times_crc32, source, first_offset, visible.bit_count(), moved_to)
             )
     return frame.stored_reply(frame.remember(draft, command, stored), repeated=False)

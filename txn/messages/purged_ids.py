@@ -35,7 +35,9 @@ def find(draft: Draft, message_id: bytes) -> DelayedId | None:
     """Return the index entry that a purged message shares with its run, or None."""
     frame_end = keys.end_of(keys.PURGED_IDS + message_id[keys.MESSAGE_FRAME])
     for key, run in draft.range(keys.PURGED_IDS + message_id, frame_end, 1, PurgedRun):
-        if int.from_bytes(key[-keys.MESSAGE_ID_BYTES :]) - int.from_bytes(message_id) < run.count:
+        last_id = key[-keys.MESSAGE_ID_BYTES :]
+        # Read as numbers, the ids of a run are consecutive.
+        if int.from_bytes(last_id) - int.from_bytes(message_id) < run.count:
             return run.entry
     return None
 

@@ -85,11 +85,11 @@ def append(
     places = []
     for target, (records, hashes) in placement.parts_of(queue, number, source, selected, key_hashes).items():
         # While the topic is being removed, a delayed record may outlive its queue.
-        kept_in = target if _is_open(draft, topic, target, queue) else number
-        state = load(draft, topic, kept_in)
-        places.append(
-            (kept_in, _append(draft, topic, kept_in, state, replace(source, priorities=b""), records, hashes, redrive))
-        )
+        destination = target if _is_open(draft, topic, target, queue) else number
+        state = load(draft, topic, destination)
+        visible_source = replace(source, priorities=b"")
+        first_offset = _append(draft, topic, destination, state, visible_source, records, hashes, redrive)
+        places.append((destination, first_offset))
     return places[0] if len(places) == 1 else None
 
 
@@ -103,6 +103,7 @@ def _append(
     key_hashes: bytes,
     redrive: Redrive | None,
 ) -> int:
+    """Add one queue entry, and return its first offset."""
     count = selected.bit_count()
     if count == 0:
         return queue.next_offset
@@ -111,9 +112,11 @@ def _append(
     packed = b"" if whole else bits.pack(selected)
     entry = QueueEntry(queue.next_offset, count, packed, draft.stamped_ms, source, key_hashes, redrive)
     next_offset = queue.next_offset + count
+    # An entry is keyed by its last offset, so a range read from any of its offsets finds it first.
     draft.put(keys.entry_key(keys.queue_id_of(queue.topic_id, number), next_offset - 1), entry)
     draft.need_body(reference.index)
-    if "/" in topic:
+    belongs_to_tenant = "/" in topic
+    if belongs_to_tenant:
         usage.records_changed(draft, topic, reference, count)
     if redrive is not None:
         queue = replace(queue, redriven_until=next_offset)
@@ -133,14 +136,15 @@ def offset_at(draft: Draft, queue_id: bytes, queue: QueueState, time_ms: int) ->
     the shard's time stepped back.
     """
     until = keys.end_of(keys.ENTRIES + queue_id)
-    low, high = queue.first_offset, queue.next_offset
+    low = queue.first_offset
+    high = queue.next_offset
     while low < high:
         middle = (low + high) // 2
-        found = draft.range(keys.entry_key(queue_id, middle), until, 1, QueueEntry)
-        if found and found[0][1].visible_ms < time_ms:
-            low = found[0][1].first_offset + found[0][1].count
-        else:
-            high = middle
+        match draft.range(keys.entry_key(queue_id, middle), until, 1, QueueEntry):
+            case [(_, entry)] if entry.visible_ms < time_ms:
+                low = entry.first_offset + entry.count
+            case _:
+                high = middle
     return low
 
 

@@ -20,7 +20,8 @@ def store_once(
     draft: Draft, command: PublishOnce | PrepareOnce, batch_first: int
 ) -> Stored | Prepared | RequestRepeated | Rejection:
     """Store a frame unless its request id is known; `batch_first` is the number of its first batch in the entry."""
-    request, identity = command.request, command.identity
+    request = command.request
+    identity = command.identity
     key = keys.request_key(command.principal, request.id)
     known = draft.get(key, RequestState)
     if known is not None:
@@ -44,17 +45,19 @@ def store_each(
     The whole frame is rejected if any of its request ids is already known or occurs twice. Each caller then resends its
     record in a separate frame, and a frame with a single record is deduplicated as in `store_once`.
     """
-    requests, identity = command.requests, command.identity
+    requests = command.requests
+    identity = command.identity
     if not requests or sum([batch.count for batch in command.batches]) != len(requests):
         return Rejection.EMPTY_BATCH
     if isinstance(command, PublishEach) and len(command.batches) > 1:
         return Rejection.EMPTY_BATCH
-    places = [keys.request_key(command.principal, each.id) for each in requests]
+    request_keys = [keys.request_key(command.principal, each.id) for each in requests]
+    # A resent frame would find its own request ids. It is deduplicated by its identity instead.
     if draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState) is None:
-        known = [found for key in places if (found := draft.get(key, RequestState)) is not None]
+        known = [found for key in request_keys if (found := draft.get(key, RequestState)) is not None]
         if len(requests) == 1 and known and known[0].fingerprint == requests[0].fingerprint:
             return _repeat(draft, known[0])
-        if known or len(set(places)) < len(places):
+        if known or len(set(request_keys)) < len(request_keys):
             return Rejection.REQUEST_ID_REUSED
     result: Stored | Prepared | Rejection
     if isinstance(command, PublishEach):
@@ -62,7 +65,7 @@ def store_each(
     else:
         result = transaction.prepare(draft, command, batch_first)
     if not isinstance(result, Rejection) and not result.repeated:
-        for record, (key, request) in enumerate(zip(places, requests, strict=True)):
+        for record, (key, request) in enumerate(zip(request_keys, requests, strict=True)):
             draft.put(key, RequestState(request.fingerprint, identity, record))
         longest = max(requests, key=lambda each: each.window_ms)
         frame.keep_for_request(draft, identity, longest, tuple([each.id for each in requests]))
@@ -87,6 +90,8 @@ def _repeat(draft: Draft, known: RequestState) -> RequestRepeated | Rejection:
     half = draft.get(keys.half_key(own.index, own.batch), HalfState)
     if half is None:
         return Rejection.HANDLE_EXPIRED
-    if transaction.states_of(half)[TransactionState.ROLLED_BACK] >> (known.record - own.first_position) & 1:
+    rolled_back = transaction.states_of(half)[TransactionState.ROLLED_BACK]
+    record = known.record - own.first_position
+    if (rolled_back >> record) & 1:
         return Rejection.ALREADY_ROLLED_BACK
     return RequestRepeated(identity, prepared, known.record)

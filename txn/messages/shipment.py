@@ -26,35 +26,38 @@ ROWS_BYTES_MAX = 65_536
 
 def ship(draft: Draft, command: Ship, batch_first: int) -> Stored | Rejection:
     """Publish a frame and remember its rows, unless its fencing token is stale. A retry gets the original reply."""
-    identity, shipment = command.identity, command.shipment
+    identity = command.identity
+    shipment = command.shipment
     if draft.get(keys.frame_key(identity.instance, identity.sequence), FrameState) is not None:
         return publication.publish(draft, command, batch_first)
     if not command.batches:
         return Rejection.EMPTY_BATCH
-    if isinstance(
-        home := queue.find_by_id(draft, command.batches[0].topic, command.topic_id, command.queue), Rejection
-    ):
-        return home
+    found = queue.find_by_id(draft, command.batches[0].topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
     key = keys.source_key(command.topic_id, command.queue, shipment.source)
     known = draft.get(key, SourceState)
     if known is not None and shipment.token < known.token_min:
         return Rejection.SHIPMENT_FENCED
-    rows = known.rows + shipment.rows if known is not None and known.token == shipment.token else shipment.rows
+    rows = shipment.rows
+    if known is not None and known.token == shipment.token:
+        rows = known.rows + rows
     if len(rows) > ROWS_BYTES_MAX:
         return Rejection.SHIPMENT_TOO_LARGE
     result = publication.publish(draft, command, batch_first)
     if isinstance(result, Stored):
-        usage.put(draft, key, known, SourceState(shipment.token, shipment.token, rows))
+        usage.put(draft, key, known, SourceState(token_min=shipment.token, token=shipment.token, rows=rows))
     return result
 
 
 def fence(draft: Draft, command: FenceSource) -> SourceFenced | Rejection:
     """Reject the source's lower fencing tokens from now on, and return its last shipment. This is idempotent."""
-    if isinstance(home := queue.find_by_id(draft, command.topic, command.topic_id, command.queue), Rejection):
-        return home
+    found = queue.find_by_id(draft, command.topic, command.topic_id, command.queue)
+    if isinstance(found, Rejection):
+        return found
     key = keys.source_key(command.topic_id, command.queue, command.source)
     known = draft.get(key, SourceState)
-    state = known or SourceState(0, 0, b"")
+    state = known or SourceState(token_min=0, token=0, rows=b"")
     state = replace(state, token_min=max(state.token_min, command.token))
     usage.put(draft, key, known, state)
     return SourceFenced(state.token_min, state.rows)

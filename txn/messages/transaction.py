@@ -44,17 +44,20 @@ TRANSITIONS: dict[TransactionState, dict[Verdict, TransactionState]] = {
 DECIDED_KEPT_MS = 60 * 60 * 1000
 """A decision whose reply was lost is retried within seconds, or checked within minutes, so an hour is ample."""
 
-_REFUSED = {rejection: DecisionOutcome(0, 0, rejection) for rejection in Rejection}
-_AS_ASKED = DecisionOutcome(0, 0)
+_ACCEPTED = DecisionOutcome(already_committed=0, already_rolled_back=0)
+_REFUSED = {rejection: replace(_ACCEPTED, refusal=rejection) for rejection in Rejection}
+
+BitsByBatch = dict[tuple[int, int], int]
+"""A set of records for each half batch, by (index, batch)."""
 
 
 def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Rejection:
     """Store a frame of half batches; `batch_first` is the number of its first batch within the entry."""
-    known = frame.known(draft, command)
-    if isinstance(known, Rejection):
-        return known
-    if known is not None:
-        return frame.prepared_reply(known, repeated=True)
+    duplicate = frame.find_duplicate(draft, command)
+    if isinstance(duplicate, Rejection):
+        return duplicate
+    if duplicate is not None:
+        return frame.prepared_reply(duplicate, repeated=True)
     queues = frame.queues_for(draft, command)
     if isinstance(queues, Rejection):
         return queues
@@ -62,7 +65,7 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Reje
         refused = coordinator.rejection_of(draft, command)
         if refused is not None:
             return refused
-    roles, named = _roles(command)
+    roles, coordinator_name = _roles(command)
     check_ms = draft.stamped_ms + command.check_after_ms
     stored: list[FrameBatch] = []
     sources = frame.sources(draft, command, batch_first)
@@ -78,7 +81,7 @@ def prepare(draft: Draft, command: Prepare, batch_first: int) -> Prepared | Reje
             delayed=bool(batch.delivery_times_ms),
             ordered_by_key=state.ordered_by_key,
             role=role,
-            coordinator=named,
+            coordinator=coordinator_name,
         )
         if role is Role.COORDINATOR and isinstance(command, PrepareCoordinator):
             coordinator.store(draft, command, half)
@@ -111,7 +114,8 @@ def _roles(command: Prepare) -> tuple[list[Role], Coordinator | None]:
 
 
 def _store_in_doubt(draft: Draft, half: HalfState) -> None:
-    index, batch = half.source.reference.index, half.source.reference.batch
+    index = half.source.reference.index
+    batch = half.source.reference.batch
     draft.need_body(index)
     if half.source.reference.count == 0:
         # An empty batch needs no checks, so treat it as fully decided.
@@ -125,14 +129,14 @@ def _store_in_doubt(draft: Draft, half: HalfState) -> None:
 
 def decide(draft: Draft, command: Decide) -> Decided:
     """Apply the decisions of a command, each with its own outcome."""
-    both = contradicted(command.decisions)
-    return Decided(tuple([_decide_one(draft, command, decision, both) for decision in command.decisions]))
+    conflicts = contradicted(command.decisions)
+    return Decided(tuple([_decide_one(draft, command, decision, conflicts) for decision in command.decisions]))
 
 
-def contradicted(decisions: tuple[Decision, ...]) -> dict[tuple[int, int], int]:
+def contradicted(decisions: tuple[Decision, ...]) -> BitsByBatch:
     """Return, by half batch, the bits that the command both commits and rolls back."""
-    commit: dict[tuple[int, int], int] = {}
-    roll_back: dict[tuple[int, int], int] = {}
+    commit: BitsByBatch = {}
+    roll_back: BitsByBatch = {}
     for decision in decisions:
         name = (decision.index, decision.batch)
         commit[name] = commit.get(name, 0) | decision.commit
@@ -140,11 +144,11 @@ def contradicted(decisions: tuple[Decision, ...]) -> dict[tuple[int, int], int]:
     return {name: wanted & roll_back[name] for name, wanted in commit.items() if wanted & roll_back[name]}
 
 
-def _decide_one(draft: Draft, command: Decide, decision: Decision, both: dict[tuple[int, int], int]) -> DecisionOutcome:
+def _decide_one(draft: Draft, command: Decide, decision: Decision, conflicts: BitsByBatch) -> DecisionOutcome:
     half = draft.get(keys.half_key(decision.index, decision.batch), HalfState)
     if half is None:
         return _REFUSED[Rejection.HANDLE_EXPIRED]
-    refused = rejection_of(half, command, decision, both)
+    refused = rejection_of(half, command, decision, conflicts)
     if refused is not None:
         return _REFUSED[refused]
     if half.inherited and (outcome := _decide_inherited(draft, half, command, decision)) is not None:
@@ -160,13 +164,14 @@ def _decide_inherited(draft: Draft, half: HalfState, command: Decide, decision: 
     The batch may already have been decided in the history that a restore or recovery lost. See `Inherited` for who may
     still decide it.
     """
-    commit, roll_back = decision.commit & ~_decided(half), decision.roll_back & ~_decided(half)
+    commit = decision.commit & ~_decided(half)
+    roll_back = decision.roll_back & ~_decided(half)
     if half.inherited is Inherited.INCOMPLETE and (commit or roll_back):
         if not command.by_operator:
             return _REFUSED[Rejection.EARLIER_EPOCH]
         if half.role is Role.PARTICIPANT:
             move_all(draft, half, command.decided_by, commit=bool(commit))
-            return _AS_ASKED
+            return _ACCEPTED
     if command.by_operator or not roll_back or half.role in (Role.PARTICIPANT, Role.SIBLING):
         return None
     half = check_schedule.inherit(draft, half, Inherited.ROLLBACK_REFUSED)
@@ -183,7 +188,7 @@ def _decide_each(draft: Draft, half: HalfState, decided_by: str, decision: Decis
     if wanted and not wanted & _decided(half):
         # Fast path: every named record is in doubt, so the transition table is not needed.
         _move(draft, half, decided_by, decision.commit, decision.roll_back)
-        return _AS_ASKED
+        return _ACCEPTED
     states = states_of(half)
     verdicts = {Verdict.COMMIT: decision.commit, Verdict.ROLL_BACK: decision.roll_back}
     moved = {TransactionState.COMMITTED: 0, TransactionState.ROLLED_BACK: 0}
@@ -198,7 +203,7 @@ def _decide_each(draft: Draft, half: HalfState, decided_by: str, decision: Decis
     if any(moved.values()):
         _move(draft, half, decided_by, moved[TransactionState.COMMITTED], moved[TransactionState.ROLLED_BACK])
     if not any(refused.values()):
-        return _AS_ASKED
+        return _ACCEPTED
     return DecisionOutcome(refused[TransactionState.COMMITTED], refused[TransactionState.ROLLED_BACK])
 
 
@@ -211,9 +216,9 @@ def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decisi
         return _REFUSED[Rejection.NOT_COORDINATOR]
     found = coordinator.outcome(half)
     if found is TransactionState.COMMITTED:
-        return DecisionOutcome(decision.roll_back, 0) if decision.roll_back else _AS_ASKED
+        return DecisionOutcome(already_committed=decision.roll_back, already_rolled_back=0)
     if found is TransactionState.ROLLED_BACK:
-        return DecisionOutcome(0, decision.commit) if decision.commit else _AS_ASKED
+        return DecisionOutcome(already_committed=0, already_rolled_back=decision.commit)
     if decision.commit or decision.roll_back:
         # The coordinator, its siblings and the participants on this shard are all decided in this entry. The
         # participants on other shards receive the decision later.
@@ -222,13 +227,11 @@ def _decide_all(draft: Draft, half: HalfState, decided_by: str, decision: Decisi
             who = coordinator.DECIDED_BY if part.role is Role.PARTICIPANT else decided_by
             move_all(draft, part, who, commit=bool(decision.commit))
         coordinator.queue_decision(draft, half, local_participants)
-    return _AS_ASKED
+    return _ACCEPTED
 
 
-def rejection_of(
-    half: HalfState, command: Decide, decision: Decision, both: dict[tuple[int, int], int]
-) -> Rejection | None:
-    """Return why a decision cannot apply to this half batch, or None. `both` is the result of `contradicted`."""
+def rejection_of(half: HalfState, command: Decide, decision: Decision, conflicts: BitsByBatch) -> Rejection | None:
+    """Return why a decision cannot apply to this half batch, or None. `conflicts` is the result of `contradicted`."""
     source = half.source
     if source.instance != decision.instance or source.sequence != decision.sequence:
         return Rejection.WRONG_HANDLE
@@ -237,8 +240,9 @@ def rejection_of(
         return Rejection.FOREIGN_HANDLE
     wanted = decision.commit | decision.roll_back
     if wanted >> source.reference.count:
+        # The decision names a record beyond the end of the batch.
         return Rejection.WRONG_HANDLE
-    if both and wanted & both.get((decision.index, decision.batch), 0):
+    if conflicts and wanted & conflicts.get((decision.index, decision.batch), 0):
         return Rejection.CONTRADICTION
     return None
 
@@ -249,7 +253,8 @@ def _decided(half: HalfState) -> int:
 
 def states_of(half: HalfState) -> dict[TransactionState, int]:
     """Return the bits in each state; every record is in exactly one."""
-    committed, rolled_back = bits.unpack(half.committed), bits.unpack(half.rolled_back)
+    committed = bits.unpack(half.committed)
+    rolled_back = bits.unpack(half.rolled_back)
     return {
         TransactionState.IN_DOUBT: bits.full(half.source.reference.count) ^ committed ^ rolled_back,
         TransactionState.COMMITTED: committed,
@@ -259,8 +264,11 @@ def states_of(half: HalfState) -> dict[TransactionState, int]:
 
 def move_all(draft: Draft, half: HalfState, decided_by: str, *, commit: bool) -> None:
     """Decide every record of a half batch that is entirely in doubt."""
-    every = bits.full(half.source.reference.count)
-    _move(draft, half, decided_by, *((every, 0) if commit else (0, every)))
+    records = bits.full(half.source.reference.count)
+    if commit:
+        _move(draft, half, decided_by, commit=records, roll_back=0)
+    else:
+        _move(draft, half, decided_by, commit=0, roll_back=records)
 
 
 def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back: int) -> None:
@@ -270,7 +278,8 @@ def _move(draft: Draft, half: HalfState, decided_by: str, commit: int, roll_back
     this, which is how the first decision wins.
     """
     reference = half.source.reference
-    index, batch = reference.index, reference.batch
+    index = reference.index
+    batch = reference.batch
     moved = commit | roll_back
     count = moved.bit_count()
     decided = DecisionState(decided_by, draft.stamped_ms, bits.pack(moved))
@@ -316,7 +325,9 @@ def _due_when_prepared(draft: Draft, half: HalfState, selected: int) -> int:
     """Return the `selected` records that were already due at prepare time, and so entered their hold queues then."""
     if not half.delayed:
         return selected
-    return selected ^ sum(delayed.due_later(_times(draft, half), selected, half.prepared_ms).values())
+    later = delayed.due_later(_times(draft, half), selected, half.prepared_ms)
+    not_due = sum(later.values())  # The sets are disjoint, so their sum is their union.
+    return selected ^ not_due
 
 
 def _times(draft: Draft, half: HalfState) -> bytes:
@@ -342,7 +353,8 @@ def append_visible(draft: Draft) -> None:
     Batches are appended in the order of their first decision, or in storage order on key-ordered queues. This runs
     before any command that reads queues, and at the end of the entry.
     """
-    waiting, draft.visible = draft.visible, {}
+    waiting = draft.visible
+    draft.visible = {}
     for key, selected in waiting.items():
         half = draft.get(key, HalfState)
         assert half is not None, "a half batch decided in this entry still exists"
@@ -351,18 +363,18 @@ def append_visible(draft: Draft) -> None:
         hold_queue.append_freed(draft)
 
 
-def forget(draft: Draft, rest: bytes, limit: int) -> tuple[int, bool]:
+def forget(draft: Draft, target: bytes, limit: int) -> tuple[int, bool]:
     """Delete a decided half batch whose retention has passed. The frame's record may expire with its last half batch.
 
-    `rest` is the timer's target, which names the batch. One call deletes at most `limit` decision keys. Return the
-    number of keys deleted and whether the timer is finished.
+    One call deletes at most `limit` decision keys. Return the part of the limit that was used, and whether the timer is
+    finished.
     """
-    index, batch = keys.half_name(rest)
+    index, batch = keys.half_name(target)
     half = draft.get(keys.half_key(index, batch), HalfState)
     if half is None:
         return 0, True
     if half.role is Role.COORDINATOR and coordinator.is_needed(draft, half):
-        draft.put_timer(draft.stamped_ms + DECIDED_KEPT_MS, keys.Timer.HALF, rest)
+        draft.put_timer(draft.stamped_ms + DECIDED_KEPT_MS, keys.Timer.HALF, target)
         return 1, True
     decisions = _decision_keys(draft, half, limit + 1)
     for key in decisions[:limit]:
@@ -386,6 +398,6 @@ def _decision_keys(draft: Draft, half: HalfState, limit: int) -> list[bytes]:
     start = keys.decision_key(reference.index, reference.batch, 0)
     if half.decisions <= 1:
         # The common case needs no range scan.
-        return [start] * half.decisions
+        return [start] if half.decisions else []
     end = keys.decision_key(reference.index, reference.batch, half.decisions)
     return [key for key, _ in draft.range(start, end, limit, DecisionState)]

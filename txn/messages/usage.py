@@ -57,35 +57,41 @@ def put(draft: Draft, key: bytes, before: Counted | None, after: Counted | None)
     if key < counting.next_key:
         add(draft, keys.QUEUE_USAGE + key[keys.KEY_QUEUE_ID], size_of(after) - size_of(before))
     # A dead letter that outlives its queue entry is compacted, and so keeps no remainder.
-    if isinstance(state := after or before, DelayedState | HeldState):
+    state = after or before
+    if isinstance(state, DelayedState | HeldState):
         records_changed(draft, state.topic, state.source.reference, _records(after) - _records(before))
 
 
 def half_changed(draft: Draft, queue: QueueState, before: HalfState | None, after: HalfState) -> None:
     """Count a half batch that was stored or decided."""
-    counting, reference = draft.get(keys.COUNTING, Counting), after.source.reference
+    counting = draft.get(keys.COUNTING, Counting)
+    reference = after.source.reference
     if counting is None:
         return
     if keys.in_doubt_key(reference.index, reference.batch) < counting.next_key:
         add(draft, queue_key(queue.topic_id, after.queue), size_of(after) - size_of(before))
     records_changed(draft, after.topic, reference, _records(after) - _records(before))
     if _records(before) and not _records(after):
-        _remember(draft, after.topic, reference, reference.length)
+        _count_remembered(draft, after.topic, reference, reference.length)
 
 
 def half_expired(draft: Draft, half: HalfState) -> None:
     """Stop counting a decided half batch."""
-    if (reference := half.source.reference).count:
-        _remember(draft, half.topic, reference, -reference.length)
+    reference = half.source.reference
+    if reference.count:
+        _count_remembered(draft, half.topic, reference, -reference.length)
 
 
 def requests_changed(draft: Draft, frame: FrameState, sign: int) -> None:
     """Count the request ids of a frame that was stored (1) or deleted (-1)."""
-    for first in frame.batches[:1]:
-        if "/" in first.topic:
-            ids = filter(None, (frame.request_id, *frame.record_request_ids))
-            size = sum([REQUEST_BYTES + 2 * len(each) for each in ids])
-            _remember(draft, first.topic, first.source.reference, sign * size)
+    if not frame.batches:
+        return
+    first = frame.batches[0]
+    belongs_to_tenant = "/" in first.topic
+    if belongs_to_tenant:
+        ids = filter(None, (frame.request_id, *frame.record_request_ids))
+        size = sum([REQUEST_BYTES + 2 * len(each) for each in ids])
+        _count_remembered(draft, first.topic, first.source.reference, sign * size)
 
 
 def records_changed(draft: Draft, topic: str, reference: Reference, change: int) -> None:
@@ -93,17 +99,19 @@ def records_changed(draft: Draft, topic: str, reference: Reference, change: int)
 
     `topic` may be empty if `change` is negative.
     """
-    if reference.count < 2 or not change or not _is_new(draft, reference):
+    # A batch of one record never has a remainder.
+    if reference.count < 2 or not change or not _is_stored_since_counting(draft, reference):
         return
     key = keys.BATCH_USAGE + keys.half_part(reference.index, reference.batch)
-    known = draft.get(key, BatchUsage) or BatchUsage(_tenant(topic), 0)
+    known = draft.get(key, BatchUsage) or BatchUsage(_tenant(topic), records=0)
     if not known.tenant:
         return
     if records := known.records + change:
         draft.put(key, BatchUsage(known.tenant, records))
     else:
         draft.delete(key)
-    before, after = _remainder(reference, known.records), _remainder(reference, records)
+    before = _remainder(reference, known.records)
+    after = _remainder(reference, records)
     add(draft, keys.REMAINDER_USAGE + known.tenant.encode(), after - before)
 
 
@@ -115,7 +123,9 @@ def size_of(state: Counted | None) -> int:
         return SOURCE_BYTES + len(state.rows)
     reference = state.entry.source.reference if isinstance(state, DeadState) else state.source.reference
     count = _records(state)
-    return count and reference.length * count // reference.count
+    if count == 0:
+        return 0
+    return reference.length * count // reference.count
 
 
 def queue_key(topic_id: int, number: int) -> bytes:
@@ -150,18 +160,22 @@ def _records(state: Counted | None) -> int:
 
 
 def _remainder(reference: Reference, records: int) -> int:
-    return records and reference.length * max(reference.count - records, 0) // reference.count
+    """Return the bytes of a batch's other records, which the log keeps as long as `records` of them are counted."""
+    if records == 0:
+        return 0
+    return reference.length * max(reference.count - records, 0) // reference.count
 
 
-def _remember(draft: Draft, topic: str, reference: Reference, change: int) -> None:
-    if (tenant := _tenant(topic)) and _is_new(draft, reference):
+def _count_remembered(draft: Draft, topic: str, reference: Reference, change: int) -> None:
+    if (tenant := _tenant(topic)) and _is_stored_since_counting(draft, reference):
         add(draft, keys.REMEMBERED_USAGE + tenant.encode(), change)
 
 
-def _is_new(draft: Draft, reference: Reference) -> bool:
+def _is_stored_since_counting(draft: Draft, reference: Reference) -> bool:
     counting = draft.get(keys.COUNTING, Counting)
     return counting is not None and reference.index > counting.since_index
 
 
 def _tenant(topic: str) -> str:
+    """Return "shop/" for the topic "shop/orders", and "" for a topic without a tenant."""
     return topic[: topic.find("/") + 1]

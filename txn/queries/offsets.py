@@ -39,7 +39,7 @@ def retries(view: View, group: str, topic: str, topic_id: int, number: int, offs
     """Return how many deliveries of a message failed before the one at this offset."""
     draft = reading(view)
     found = find_cursor(draft, group, topic, topic_id, number)
-    entry = None if isinstance(found, Rejection) else offsets.entry_for(draft, found[2], found[1], offset)
+    entry = None if isinstance(found, Rejection) else offsets.entry_for(draft, found.cursor_id, found.queue, offset)
     return 0 if entry is None else offsets.attempts_before(entry)
 
 
