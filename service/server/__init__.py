@@ -1,1 +1,13 @@
-"""The server process: the `components` of a `node` and a `gateway`, and the `supervisor` of `--processes`."""
+"""The server process: builds the parts of a node or a gateway, starts them and stops them.
+
+Start with `node`, and then read `wiring`.
+
+- Programs: `node_program`, `gateway_program`, `recover_program` and `restore_program`. `program` has the exit codes,
+  the event loop and the signals.
+- Starting: `preflight` checks the machine, `open_files` the limit on descriptors, and `announcements` prints the state.
+- Running: `node` and `gateway` share `serving`. Each starts its `components` in order, and stops them in reverse.
+- Building: `wiring` connects `access`, `data_path`, `administration`, `controllers` and `features`. `fronts` builds the
+  protocols, and `gauges` the metrics that are computed at each scrape.
+- Events: parts subscribe to `events`, and get other nodes' messages from `peer_dispatch`.
+- `--processes`: the `supervisor` runs the nodes of a `local_cluster`, and `aggregation` combines their metrics.
+"""

@@ -1,1 +1,6 @@
-"""The native gRPC API: the Messaging and Admin services."""
+"""The native gRPC API: the Messaging and Admin services.
+
+- Services: `messaging` and `admin`, which `services` lists. Start with `messaging`.
+- Streams: `produce` for frames, `session` for checks, `subscription` for deliveries, and `routes` for leaders.
+- `leases` answers the requests about leases, both unary and on a subscription.
+"""

@@ -1,4 +1,10 @@
-"""The console's pages. To add one, write a module with `ROUTES` and a template, and list it here."""
+"""The console's pages. To add one, write a module with `ROUTES` and a template, and list it here.
+
+- The cluster: `overview`, `cluster`, `connections` and `dependency_map`.
+- Messaging: `topics`, `groups`, `transactions` and `dead_letters`.
+- Finding a message: `messages`, `search` and `trace`.
+- Access: `users`, `quotas` and `audit`.
+"""
 
 from __future__ import annotations
 
