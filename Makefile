@@ -1,6 +1,6 @@
 # Everything a developer runs. `make help` lists it.
-SHELL := bash
-.SHELLFLAGS := -euo pipefail -c
+# `make demo` and `make test` must work with the tools of macOS: bash 3.2, and make 3.81, which ignores .SHELLFLAGS.
+SHELL := bash -euo pipefail
 .DELETE_ON_ERROR:
 MAKEFLAGS += --no-builtin-rules
 .DEFAULT_GOAL := help
@@ -17,7 +17,7 @@ DJANGO_LATEST := 6.1.4
 BIN := .venv/bin
 # Tests often wait, so two worker processes share a core. More would not pay, because each collects all tests.
 # TEST_PROCESSES=n overrides their number.
-per_core = $(shell echo $$(( $$(nproc) * $(1) )))
+TEST_WORKERS = $(or $(TEST_PROCESSES),$(shell echo $$(( 2 * $$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN) ))))
 # `make long` runs the simulator's first seeds, so that its result does not depend on the machine's speed. A slow
 # machine stops after so many real minutes.
 SIMULATED_SEEDS ?= 4
@@ -41,8 +41,7 @@ export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/
 	oldest-drivers agents python312 python313 long-guard312 long-guard313
 
 help: ## List the targets
-	@grep -hE '^[a-z0-9-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | while IFS=$$'\t' read -r name what; do \
-		printf '  make %-14s %s\n' "$$name" "$$what"; done
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # The development install has one link per source file, so it is rebuilt when a file is added or removed.
 build/sources.txt: FORCE
@@ -148,7 +147,7 @@ bank: .venv/installed ## Two banks exchange money under kill -9 (LONG=1; MODE=ou
 
 # Each file runs in one process, so that its tests share their servers.
 PYTEST := $(BIN)/python -m pytest
-IN_PARALLEL := --dist loadfile --no-loadscope-reorder --maxprocesses 6 -n
+IN_PARALLEL = --dist loadfile --no-loadscope-reorder --maxprocesses 6 -n $(TEST_WORKERS)
 # Parallel tests keep their files in memory if 12 GiB are free there. On a shared disk, one test's writes can stall
 # another's sync for seconds, and its node then gives up its leaderships. The fault tests always use the disk.
 IN_MEMORY ?= $(shell findmnt -bnro AVAIL,OPTIONS /dev/shm 2>/dev/null \
@@ -164,7 +163,7 @@ COLLECT := $(PYTEST) --collect-only -p no:cacheprovider
 QUICK := -m 'not long and not soak' --quick --ignore $(CONVENTIONS)
 
 test: .venv/installed .venv/compiled ## The quick tests (ARGS="-k name" selects)
-	@$(IN_MEMORY) $(PYTEST) $(QUICK) $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2)) $(ARGS)
+	@$(IN_MEMORY) $(PYTEST) $(QUICK) $(IN_PARALLEL) $(ARGS)
 
 # Runs `make PREFIX-PART` for every part, also after one has failed, and names the parts that failed.
 define run_parts
@@ -183,7 +182,7 @@ else
 endif
 
 long-tests: .venv/installed
-	@$(IN_MEMORY) $(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+	@$(IN_MEMORY) $(PYTEST) -m 'long and not soak and not alone' --durations 12 $(IN_PARALLEL)
 
 # Like a test with a `needs_...` mark, a part is skipped without its environment, except in CI.
 PYTEST314 := build/python314/bin/python -m pytest
@@ -198,7 +197,7 @@ long-guard312 long-guard313: long-guard%: .venv/installed
 
 long-python314: .venv/installed
 	@$(call needs,python314); $(IN_MEMORY) $(PYTEST314) $(QUICK) tests/sdk \
-		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+		$(IN_PARALLEL)
 
 catalogue: .venv/installed ## Compare database programs with and without the client (ARGS="-k copy"; WITH=connection, oldest or released)
 	@$(PYTEST) --quiet -rN tests/sdk/catalogue/test_catalogue.py::test_$(or $(WITH),current) $(ARGS)
@@ -218,13 +217,13 @@ endif
 
 soak-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_packaging' --durations 12 \
-		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+		$(IN_PARALLEL)
 
 # The oldest drivers and the agents are compiled for the Python of .venv.
 soak-python314: .venv/installed
 	@$(call needs,python314); $(call install_into,python314) $(SDK_SOAK_TOOLS); \
 	$(IN_MEMORY) $(PYTEST314) -m 'not needs_mysql and not needs_oldest_drivers and not needs_agents' tests/sdk \
-		$(IN_PARALLEL) $(or $(TEST_PROCESSES),$(call per_core,2))
+		$(IN_PARALLEL)
 
 soak-faults: .venv/installed
 	@$(PYTEST) -m 'soak and alone' -rA tests/cluster

@@ -33,7 +33,7 @@ OPTIONS = ("--set", f"balance_interval_ms={BALANCE_MS}")
 BALANCE_LOOKS = 4
 """The number of leader balancing intervals to wait before the load starts."""
 PROCESSES = (1, 2, 3, 4, 6, 8)
-CORES = sorted(os.sched_getaffinity(0))
+CORES = sorted(os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else range(os.cpu_count() or 1))
 HEAD = (
     "processes  cores  transactions/s  spread  growth  "
     "CPU us: all nodes  the busiest  with a core each, at most  others"

@@ -12,6 +12,7 @@ import re
 import secrets
 import signal
 import sqlite3
+import sys
 import tempfile
 import zlib
 from collections import defaultdict
@@ -131,7 +132,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Iterator[None]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     """Let the tests of CI fork their nodes, unless they need the machine to themselves."""
-    forks.enabled = not any(marker.name in {"soak", "alone"} for marker in item.iter_markers())
+    needs_new_interpreter = any(marker.name in {"soak", "alone"} for marker in item.iter_markers())
+    # The system libraries of macOS are not safe to use after a fork.
+    forks.enabled = sys.platform == "linux" and not needs_new_interpreter
 
 
 @pytest.hookimpl(wrapper=True)

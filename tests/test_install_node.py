@@ -19,6 +19,7 @@ from tests.support.paths import ROOT
         ("echo v24.11.1", False),
     ],
 )
+@pytest.mark.needs_linux
 def test_only_a_missing_or_old_node_is_replaced(tmp_path: Path, node: str, is_replaced: bool) -> None:
     for name, script in {"node": node, "npm": "", "micromamba": 'echo "$@"'}.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")

@@ -1,4 +1,4 @@
-"""`make` creates .venv with a Python that can run a node, or says which it needs."""
+"""`make` creates .venv with a Python that can run a node, or says which it needs. It needs no GNU tools."""
 
 import os
 import subprocess
@@ -29,13 +29,18 @@ def add_python(path: Path, disguise: str) -> None:
     path.chmod(0o755)
 
 
-def errors_of_make(folder: Path, *arguments: str) -> str:
-    for program in subprocess.check_output(["which", "bash", "make"], text=True).splitlines():
+def run_make(folder: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run make with only a few POSIX tools, and the folder's own programs."""
+    for program in subprocess.check_output(["which", "awk", "bash", "getconf", "make"], text=True).splitlines():
         (folder / Path(program).name).symlink_to(program)
     command = ["make", "--file", ROOT / "Makefile", "--old-file=build/sources.txt", *arguments]
     # The flags of a make that runs the tests may name a Python.
     environment = os.environ | {"PATH": str(folder), "PYTHON": "", "MAKEFLAGS": ""}
-    ran = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=60, check=False)
+    return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=60, check=False)
+
+
+def errors_of_make(folder: Path, *arguments: str) -> str:
+    ran = run_make(folder, *arguments)
     assert ran.returncode != 0
     return ran.stderr
 
@@ -64,3 +69,9 @@ def test_an_existing_environment_with_another_python_is_reported(tmp_path, targe
     for name in (".venv/bin/pip", "pyproject.toml", "constraints.txt"):
         (tmp_path / name).touch()
     assert "remove .venv" in errors_of_make(tmp_path, target)
+
+
+def test_the_cores_are_counted_without_nproc(tmp_path):
+    installed = ["--old-file=.venv/installed", "--old-file=.venv/compiled"]
+    ran = run_make(tmp_path, "--dry-run", *installed, "test", "TEST_PROCESSES=")
+    assert f" -n {2 * os.sysconf('SC_NPROCESSORS_ONLN')}" in ran.stdout

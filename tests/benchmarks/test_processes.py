@@ -17,6 +17,7 @@ def test_cores_double_up_to_all_there_are(last: int, counts: list[int]) -> None:
     assert doubling_to(last) == counts
 
 
+@pytest.mark.needs_linux
 def test_every_thread_is_confined_not_the_first_alone() -> None:
     with subprocess.Popen([sys.executable, "-c", TWO_THREADS], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         child.stdout.readline()

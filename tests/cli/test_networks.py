@@ -43,6 +43,7 @@ def test_a_server_that_accepts_but_stays_silent_is_passed_over(
 
 
 @pytest.mark.parametrize("ips", [["127.0.0.2", "127.0.0.1"], ["::1", "127.0.0.2", "127.0.0.1"]])
+@pytest.mark.needs_linux
 def test_a_silent_address_of_a_name_is_passed_over(
     bare_cli: Tallymq, server: Canned, ips: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

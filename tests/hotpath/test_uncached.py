@@ -15,6 +15,7 @@ from tests.support.waiting import until
 WORK = Work("", "publish", 256, 1024, 1, 1)
 
 
+@pytest.mark.needs_linux
 def test_followers_drop_a_large_entry_and_its_leader_keeps_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     dropped_bytes: Counter[str] = Counter()
 

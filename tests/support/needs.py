@@ -5,6 +5,7 @@ import importlib.util
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
@@ -116,6 +117,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_release": missing_release,
     "needs_root": root_is_missing,
     "needs_fork": missing_fork,
+    "needs_linux": lambda: None if sys.platform == "linux" else "needs Linux",
 }
 
 

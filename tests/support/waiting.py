@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -50,6 +51,10 @@ def suspend(pid: int) -> None:
     threads = Path(f"/proc/{pid}/task")
 
     def stands_still() -> bool:
+        if sys.platform != "linux":
+            import psutil
+
+            return psutil.Process(pid).status() == psutil.STATUS_STOPPED
         try:
             # The state follows the thread name, which is in parentheses.
             states = [(each / "stat").read_text(encoding="utf-8").rpartition(") ")[2][0] for each in threads.iterdir()]

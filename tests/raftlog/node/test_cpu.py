@@ -18,6 +18,7 @@ def compute(seconds: float) -> None:
         pass
 
 
+@pytest.mark.needs_linux
 def test_a_thread_that_computes_is_busy_and_one_that_waits_is_not() -> None:
     looked = CpuMonitor()
     try:
@@ -55,11 +56,11 @@ def test_thread_time_is_the_fallback_without_kernel_statistics(monkeypatch: pyte
 
 
 def test_the_statistics_file_is_closed() -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = len(os.listdir("/dev/fd"))
     looked = CpuMonitor()
     looked.close()
     looked.close()
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert len(os.listdir("/dev/fd")) == before
 
 
 def test_a_thread_that_waited_for_a_cpu_counts_as_contended_for_a_while(monkeypatch: pytest.MonkeyPatch) -> None:

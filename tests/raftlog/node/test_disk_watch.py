@@ -13,6 +13,7 @@ from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(("number", "is_fatal"), [(errno.EIO, True), (errno.ENOSPC, False)])
+@pytest.mark.needs_linux
 async def test_a_failed_probe_is_no_sync_and_only_a_broken_disk_stops_the_node(tmp_path, monkeypatch, number, is_fatal):
     failures, attempts = [], []
 

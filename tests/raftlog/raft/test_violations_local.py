@@ -155,10 +155,10 @@ def test_proposals_are_bounded_in_bytes_and_each_gets_an_outcome() -> None:
 
 
 def test_raft_opens_no_descriptor_and_starts_no_thread() -> None:
-    before = set(os.listdir("/proc/self/fd"))
+    before = set(os.listdir("/dev/fd"))
     worlds = [World("abc", manual=True) for _ in range(10)]
     assert len(worlds) == 10
-    assert len(set(os.listdir("/proc/self/fd")) - before) <= 1, "one is the listing itself"
+    assert len(set(os.listdir("/dev/fd")) - before) <= 1, "one is the listing itself"
 
 
 # D8: a leader without followers
@@ -188,7 +188,7 @@ def test_an_isolated_leader_steps_down_within_an_election_timeout() -> None:
 def test_stock_acknowledges_without_a_sync(monkeypatch, tmp_path) -> None:
     synced = []
     for name in ("fsync", "fdatasync"):
-        monkeypatch.setattr(os, name, synced.append)
+        monkeypatch.setattr(os, name, synced.append, raising=False)
     world = StockWorld(monkeypatch, "a", journals=tmp_path)
     node = world.elect("a")
     acknowledged = []

@@ -84,6 +84,7 @@ def test_files_are_created_listed_and_removed(tmp_path: Path) -> None:
     assert disk.free_bytes() > 0
 
 
+@pytest.mark.needs_linux
 def test_a_short_write_is_continued_and_a_full_disk_is_raised(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = RealDisk(tmp_path / "log").create("f")
     whole = os.pwritev

@@ -224,6 +224,7 @@ def test_a_damaged_block_is_an_error_and_not_an_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.needs_linux
 def test_reading_a_key_of_a_large_file_does_not_read_the_whole_index(tmp_path: Path) -> None:
     """Long keys stand in for many keys: their index is larger than one shard of the cache."""
     store = RocksStore(tmp_path / "store", create=True)

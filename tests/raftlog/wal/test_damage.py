@@ -86,7 +86,7 @@ def unopened(disk: MemoryDisk, bad: str) -> Callable[[str], MemoryFile]:
 
     def open_file(name: str) -> MemoryFile:
         if name == bad:
-            raise OSError(errno.EUCLEAN, os.strerror(errno.EUCLEAN))
+            raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
         return opened(name)
 
     return open_file

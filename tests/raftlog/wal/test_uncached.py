@@ -14,6 +14,8 @@ from tallymq.raftlog.wal.writer import UNCACHED_BYTES_MIN
 from tests.support.logs import append, open_log
 from tests.support.memory_store import MemoryStore
 
+pytestmark = pytest.mark.needs_linux
+
 LED, FOLLOWED = 1, 2
 
 

@@ -178,6 +178,7 @@ def silent_port() -> Iterator[int]:
         yield listening.getsockname()[1]
 
 
+@pytest.mark.needs_linux
 async def test_a_machine_that_is_off_does_not_hide_the_others_of_its_name(
     cluster: Cluster, topic: str, silent_port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

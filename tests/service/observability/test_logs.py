@@ -28,6 +28,7 @@ def on_full_disk() -> io.TextIOWrapper:
 
 
 @pytest.mark.long
+@pytest.mark.needs_linux
 def test_a_full_disk_under_the_log_ends_no_work() -> None:
     program = (
         "import structlog; from tallymq.service.observability import logs; logs.set_up('info'); "
@@ -38,6 +39,7 @@ def test_a_full_disk_under_the_log_ends_no_work() -> None:
     assert done.stdout == b"goes on\n"
 
 
+@pytest.mark.needs_linux
 async def test_a_full_disk_under_the_log_of_several_nodes_ends_none() -> None:
     said = asyncio.StreamReader()
     said.feed_data(b'{"event": "ready"}\n' * 3)

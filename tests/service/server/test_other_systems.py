@@ -80,6 +80,7 @@ def test_fsync_replaces_fullfsync_only_where_that_is_unsupported(monkeypatch):
     assert synced == [7]
 
 
+@pytest.mark.needs_linux
 def test_without_a_call_that_reserves_space_zeros_are_written(tmp_path, monkeypatch):
     monkeypatch.delattr(os, "posix_fallocate")
     monkeypatch.setattr(system_calls, "O_DIRECT", 0)

@@ -129,6 +129,7 @@ def accept():
         yield connect
 
 
+@pytest.mark.needs_linux
 async def test_a_sweep_spares_another_listener_that_has_the_same_port_on_another_host(accept):
     silent, accepted = accept("127.0.0.1")
     port = accepted.getsockname()[1]

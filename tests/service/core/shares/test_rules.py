@@ -167,6 +167,7 @@ async def test_tenants_are_shed_only_when_memory_grows_in_spite_of_the_alarm(mon
     assert shed == [(1_700, 1), (1_800, 4), (1_900, 16), (1_750, 1), (1_700, 1)]
 
 
+@pytest.mark.needs_linux
 def test_the_nodes_of_one_supervisor_count_the_memory_of_all(monkeypatch):
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as sibling:
         sizes = {os.getpid(): 1, sibling.pid: 10, 0: 100}
