@@ -11,6 +11,7 @@ import { type Applier, atLeastOnce } from "./receiving/applier.js";
 import { Consumer } from "./receiving/consumer.js";
 import { Gate } from "./receiving/gate.js";
 import { InboxApplier } from "./receiving/inbox-applier.js";
+import { Participant } from "./sagas/participant.js";
 import { HalfMessages } from "./sending/halves.js";
 import { Home } from "./sending/home.js";
 import { Publisher, type Write } from "./sending/publisher.js";
@@ -188,6 +189,8 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
   #applierOf(subscription: Subscription<Tx>): Applier<Tx> {
     if (!this.#transactional) return atLeastOnce as Applier<Tx>;
     const { database, publisher } = this.#transactional;
-    return new InboxApplier(subscription, database, publisher, this.problems);
+    const inbox = new InboxApplier(subscription, database, publisher, this.problems);
+    if (!subscription.sagaParticipant) return inbox;
+    return new Participant(subscription, inbox, database, (reply) => this.send(reply), this.problems);
   }
 }

@@ -28,9 +28,38 @@ export class RetryLater extends Error {
   /** @param delayMs - up to a day */
   constructor(reason: string, delayMs: number) {
     super(reason);
-    if (!(delayMs >= 0 && delayMs <= DELAY_MS_MAX)) {
-      throw new TallyError(`The delay of RetryLater must be from 0 to ${DELAY_MS_MAX} ms, not ${delayMs}.`);
-    }
-    this.delayMs = delayMs;
+    this.delayMs = checkDelay("RetryLater", delayMs);
   }
+}
+
+/** Like {@link RetryLater}, but it uses no attempt and is no failure. So the handler must set its own deadline. */
+export class Postpone extends Error {
+  override name = "Postpone";
+  readonly delayMs: number;
+
+  /** @param delayMs - up to a day */
+  constructor(delayMs: number) {
+    super(`The handler has postponed its message by ${delayMs} ms.`);
+    this.delayMs = checkDelay("Postpone", delayMs);
+  }
+}
+
+/** Throw this from a saga's action to roll its work back and compensate the earlier steps. Elsewhere it rejects. */
+export class Decline extends Reject {
+  override name = "Decline";
+
+  /** @param reason - the starter gets its first 500 characters */
+  constructor(reason: string) {
+    super(reason || "declined");
+  }
+}
+
+/** Returns whether a handler has asked to get its message again after a delay. */
+export function asksForDelay(error: unknown): error is RetryLater | Postpone {
+  return error instanceof RetryLater || error instanceof Postpone;
+}
+
+function checkDelay(name: string, delayMs: number): number {
+  if (delayMs >= 0 && delayMs <= DELAY_MS_MAX) return delayMs;
+  throw new TallyError(`The delay of ${name} must be from 0 to ${DELAY_MS_MAX} ms, not ${delayMs}.`);
 }

@@ -8,9 +8,10 @@ export { prismaAdapter } from "./adapters/prisma.js";
 export { sequelizeAdapter } from "./adapters/sequelize.js";
 export { typeormAdapter } from "./adapters/typeorm.js";
 export { noDatabase } from "./common/no-database.js";
-export { Reject, RetryLater, TallyError } from "./errors.js";
+export { Decline, Postpone, Reject, RetryLater, TallyError } from "./errors.js";
 export { Tally } from "./tally.js";
 export type {
+  DeliverOptions,
   HandleOptions,
   Handler,
   Health,
@@ -21,6 +22,7 @@ export type {
   PublishedMessage,
   PublishOptions,
   RunningHandler,
+  SagaCommand,
   TallyOptions,
   Testing,
   Topic,

@@ -6,12 +6,13 @@ import type { Engine } from "./engine.js";
 import { runHandler } from "./receiving/handling.js";
 import { Interrupter } from "./receiving/interrupter.js";
 import { Worker } from "./receiving/worker.js";
+import { encodeResult } from "./sagas/protocol.js";
 import { Publisher, type Write } from "./sending/publisher.js";
 import { Database } from "./tables/database.js";
 import { selectMarkers } from "./tables/markers.js";
 import { requireTables } from "./tables/schema.js";
 import { chunksOf, randomId, sql } from "./tables/sql.js";
-import type { PublishedMessage, PublishOptions, Testing, Topic } from "./types.js";
+import type { DeliverOptions, PublishedMessage, Testing, Topic } from "./types.js";
 
 const RECORDED_MAX = 100_000;
 
@@ -71,16 +72,23 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
     return recorded.filter(({ markerId }) => !markerId || committed.has(markerId)).map(({ message }) => show(message));
   }
 
-  async deliver(topic: string | Topic, payload: unknown, options: PublishOptions = {}): Promise<void> {
-    const received = { ...encode(topic, payload, options, formatOf(topic, this.topics)), id: randomId(), attempt: 1 };
+  async deliver(topic: string | Topic, payload: unknown, options: DeliverOptions = {}): Promise<void> {
+    const { lastAttempt = false, saga: command, ...parts } = options;
+    const sent = encode(topic, payload, parts, formatOf(topic, this.topics));
+    const received = { ...sent, id: randomId(), attempt: 1, lastAttempt };
     const subscriptions = this.#subscriptions.filter((each) => each.topic === received.topic);
     check(subscriptions.length > 0, `The topic ${received.topic} has no handler.`);
     for (const subscription of subscriptions) {
       const { handler, timeoutMs } = subscription;
       const worker = new Worker(timeoutMs, options.signal ?? new AbortController().signal);
-      await this.#apply(subscription, (tx) =>
-        worker.call((signal) => handler(decode(received, subscription, signal, this.problems), tx)),
-      );
+      const saga = subscription.sagaParticipant ? command : undefined;
+      await this.#apply(subscription, async (tx) => {
+        const result = await worker.call((signal) =>
+          handler(decode({ ...received, saga }, subscription, signal, this.problems), tx),
+        );
+        // A result that a saga would refuse fails the test too.
+        if (saga?.phase === "action") encodeResult(result);
+      });
     }
   }
 

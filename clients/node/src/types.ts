@@ -108,8 +108,22 @@ export interface Message<Payload = unknown> {
   readonly body: Buffer;
   /** 1 for the first attempt. */
   readonly attempt: number;
+  /** Whether a failure now makes it a dead letter. Only a message that a test has built may lack this. */
+  readonly lastAttempt?: boolean;
+  /** Set if the handler is a {@link HandleOptions.sagaParticipant}, and the message is a command for its group. */
+  readonly saga?: SagaCommand;
   /** Aborts at the handler's time limit, or when `close` stops waiting for it. This attempt then cannot commit. */
   readonly signal: AbortSignal;
+}
+
+/** What a saga asks of a participant. */
+export interface SagaCommand {
+  /** The id that the saga was started with. */
+  readonly id: string;
+  readonly name: string;
+  readonly phase: "action" | "compensation" | "confirmation";
+  /** What the actions have returned so far, one for each step. The topic's `exact-json` applies to them too. */
+  readonly results: readonly unknown[];
 }
 
 /** Applies a message. What it writes and publishes through `tx` takes effect once; anything else can repeat. */
@@ -125,6 +139,16 @@ export interface HandleOptions {
   leaseMs?: number;
   /** After this time the attempt fails, its transaction rolls back, and its signal aborts. The default is no limit. */
   timeoutMs?: number;
+  /**
+   * Whether several messages of a key are leased at once, so that a busy key drains faster. They still run in order.
+   * The default is true, except with `noDatabase`, where a crash would repeat more messages.
+   */
+  keyRuns?: boolean;
+  /**
+   * Whether the handler answers a saga's commands. An action returns its result, of up to 1 KiB of JSON, or throws
+   * {@link Decline}. It needs a database. The default is false.
+   */
+  sagaParticipant?: boolean;
 }
 
 /** The second argument is what a handler has thrown. `console` and NestJS's `Logger` print it; pino needs a wrapper. */
@@ -168,12 +192,20 @@ export interface PublishedMessage {
   deliverAt: Date | undefined;
 }
 
+/** The optional parts of a message that a test delivers. */
+export interface DeliverOptions extends PublishOptions {
+  /** The default is false. */
+  lastAttempt?: boolean;
+  /** What a participant finds in {@link Message.saga}. The delivery has no barrier and no reply. */
+  saga?: SagaCommand;
+}
+
 /** What takes the broker's place in the mode `test`. */
 export interface Testing {
   /** Returns the messages of `send` and of committed transactions, in the order of the calls. */
   published(): Promise<PublishedMessage[]>;
   /** Runs each handler of the topic once, in its own transaction. Throws what a handler throws. */
-  deliver<Payload>(topic: string | Topic<Payload>, payload: Exactly<Payload>, options?: PublishOptions): Promise<void>;
+  deliver<Payload>(topic: string | Topic<Payload>, payload: Exactly<Payload>, options?: DeliverOptions): Promise<void>;
   /** Forgets the messages so far. */
   clear(): void;
 }

@@ -99,7 +99,17 @@ test("payloads are typed and validated, and other bodies are bytes", async (t) =
   const { signal, ...fields } = parsed[0] as Message<number>;
   const headers = { a: "b", "content-type": "application/json" };
   const body = Buffer.from("3");
-  assert.deepEqual(fields, { id, topic: name, key: "k", tag: "t", headers, body, payload: 3, attempt: 1 });
+  assert.deepEqual(fields, {
+    id,
+    topic: name,
+    key: "k",
+    tag: "t",
+    headers,
+    body,
+    payload: 3,
+    attempt: 1,
+    lastAttempt: false,
+  });
   assert.equal(signal.aborted, false);
   assert.deepEqual(bodies, ['"one"', "secret", "3"]);
   assert.match(service.logs.join(), /payload is invalid: no number.*body is not JSON\.$/);

@@ -14,6 +14,8 @@ export interface Start {
   lease_ms: number;
   check_after_ms: number;
   other_topic?: string;
+  saga_topics?: string[];
+  key_runs?: boolean;
   topics?: string[];
   tls?: { ca?: string; certificate?: string; key?: string };
   token_file?: string;
@@ -63,9 +65,15 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     tracing: settings.tracing,
     logger: { warn: (text) => log("warning", text), error: (text) => log("error", text) },
   });
-  const options = { concurrency: settings.workers, leaseMs: settings.lease_ms, timeoutMs: settings.handler_timeout_ms };
+  const options = {
+    concurrency: settings.workers,
+    leaseMs: settings.lease_ms,
+    timeoutMs: settings.handler_timeout_ms,
+    keyRuns: settings.key_runs || undefined,
+  };
   const format = settings.payload && FORMATS[settings.payload];
   for (const name of [settings.topic, settings.other_topic]) if (name) tally.handle({ name, format }, handler, options);
+  for (const name of settings.saga_topics ?? []) tally.handle(name, handler, { ...options, sagaParticipant: true });
   return { stack, tally };
 }
 

@@ -2,7 +2,7 @@
 import { createInterface } from "node:readline";
 import { addAbortSignal, PassThrough } from "node:stream";
 import { context, propagation, ROOT_CONTEXT } from "@opentelemetry/api";
-import { Reject } from "tallymq";
+import { Decline, Postpone, Reject } from "tallymq";
 import {
   type Content,
   createService,
@@ -18,7 +18,10 @@ import { run } from "./stacks.js";
 type Step =
   | { command: "sql" | "pool_sql"; id: string; sql: string }
   | { command: "publish"; id: string; topic: string; key: string; label: string }
-  | { command: "return" | "throw" | "fatal" | "reject"; id: string };
+  | { command: "return"; id: string; result?: unknown }
+  | { command: "postpone"; id: string; delay_ms: number }
+  | { command: "decline"; id: string; reason: string }
+  | { command: "throw" | "fatal" | "reject"; id: string };
 type Request = { id: string; traceparent?: string } & (
   | { command: "begin" | "read" }
   | ({ command: "send"; topic: string; key: string } & Content)
@@ -29,13 +32,15 @@ const transactions = new Map<string, PassThrough>();
 const cancellers = new Map<string, AbortController>();
 let handlerCount = 0;
 
-async function runSteps({ stack, tally }: Service, id: string, tx: unknown, signal: AbortSignal): Promise<void> {
+async function runSteps({ stack, tally }: Service, id: string, tx: unknown, signal: AbortSignal): Promise<unknown> {
   const steps = addAbortSignal(signal, new PassThrough({ objectMode: true }));
   transactions.set(id, steps);
   steps.on("close", () => transactions.delete(id));
   let lastError: unknown = new Error("thrown on request");
   for await (const step of steps as AsyncIterable<Step>) {
-    if (step.command === "return") return;
+    if (step.command === "return") return step.result;
+    if (step.command === "postpone") throw new Postpone(step.delay_ms);
+    if (step.command === "decline") throw new Decline(step.reason);
     if (step.command === "throw") throw lastError;
     if (step.command === "fatal") throw null;
     if (step.command === "reject") throw new Reject("rejected on request");
@@ -50,6 +55,7 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
       emit("ready", { id, error: String(error) });
     }
   }
+  return undefined;
 }
 
 async function start(settings: Start): Promise<Service> {
@@ -58,6 +64,8 @@ async function start(settings: Start): Promise<Service> {
     emit("handling", {
       id,
       attempt: message.attempt,
+      last_attempt: message.lastAttempt,
+      saga: message.saga && { id: message.saga.id, phase: message.saga.phase, results: message.saga.results },
       trace_id: currentTraceId(),
       ...toContent(message, settings.payload),
     });

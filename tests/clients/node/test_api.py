@@ -15,7 +15,7 @@ pytestmark = pytest.mark.needs_npm
 
 RESULTS = {"Health", "HealthReport", "PublishedMessage", "RunningHandler", "Testing"}
 """Only the package makes these, so they may gain members."""
-SETTINGS = {"TallyOptions", "HandleOptions", "PublishOptions", "Topic"}
+SETTINGS = {"TallyOptions", "HandleOptions", "PublishOptions", "DeliverOptions", "Topic"}
 """Only a program makes these, so their members may accept more. All other types go both ways."""
 COMPILER = {"strict": True, "noEmit": True, "skipDefaultLibCheck": True, "module": "nodenext", "types": ["node"]}
 """With `skipLibCheck`, a type from a missing file would be `any`, and fit everything."""

@@ -13,8 +13,8 @@ pytestmark = [pytest.mark.needs_npm, pytest.mark.needs_postgres]
 
 BLOCKS = re.findall(r"```ts\n(.*?)```", (toolchains.ROOT / "docs/guides/node.md").read_text("utf-8"), re.DOTALL)
 PUBLIC_VALUES = (
-    "Reject RetryLater Tally TallyError drizzleAdapter knexAdapter kyselyAdapter mysql2Adapter noDatabase pgAdapter"
-    " prismaAdapter sequelizeAdapter typeormAdapter"
+    "Decline Postpone Reject RetryLater Tally TallyError drizzleAdapter knexAdapter kyselyAdapter mysql2Adapter"
+    " noDatabase pgAdapter prismaAdapter sequelizeAdapter typeormAdapter"
 )
 # Sixteen callers want 1,600 of lilei's 1,000.
 CALLERS = """

@@ -56,7 +56,7 @@ export function decode(
   signal: AbortSignal,
   problems: Problems,
 ) {
-  const { id, topic, key, tag, headers, body, attempt } = received;
+  const { id, topic, key, tag, headers, body, attempt, lastAttempt, saga } = received;
   const warn = () => {
     const advice = `message ${id}. Give the topic \`format: "exact-json"\`.`;
     problems.logRarely("warn", `A number in a payload of ${topic} is rounded`, advice);
@@ -71,6 +71,8 @@ export function decode(
     headers,
     body,
     attempt,
+    lastAttempt,
+    ...(saga && { saga }),
     signal,
     get payload() {
       if (payload === undefined && !parse) payload = format.read(body, warn);

@@ -56,13 +56,16 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
 
 /** Fills in the defaults. Throws a TallyError that names a wrong setting. */
 export function subscriptionOf<Tx>(
-  { service, topics }: Pick<Settings, "service" | "topics">,
+  { service, topics, database }: Pick<Settings<Tx>, "service" | "topics" | "database">,
   topic: string | Topic,
   handler: Handler<Tx>,
   options: HandleOptions,
 ) {
   const { group = service, concurrency = 4, leaseMs = 30_000, timeoutMs } = options;
-  refuseUnknown(options, ["group", "concurrency", "leaseMs", "timeoutMs"]);
+  const hasInbox = hasDatabase({ database });
+  const { keyRuns = hasInbox, sagaParticipant = false } = options;
+  refuseUnknown(options, ["group", "concurrency", "leaseMs", "timeoutMs", "keyRuns", "sagaParticipant"]);
+  check(hasInbox || !sagaParticipant, "`sagaParticipant` needs a database, which records the state of each step.");
   check(typeof handler === "function", "The handler must be a function.");
   return {
     topic: nameOf(topic),
@@ -74,6 +77,8 @@ export function subscriptionOf<Tx>(
     concurrency: checkRange("concurrency", concurrency, 1, 512),
     leaseMs: checkRange("leaseMs", leaseMs, 1_000, 12 * HOUR_MS),
     timeoutMs: timeoutMs === undefined ? undefined : checkRange("timeoutMs", timeoutMs, 1, 24 * HOUR_MS),
+    keyRuns: checkBoolean("keyRuns", keyRuns),
+    sagaParticipant: checkBoolean("sagaParticipant", sagaParticipant),
   };
 }
 

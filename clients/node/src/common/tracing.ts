@@ -1,6 +1,6 @@
 import type * as OpenTelemetry from "@opentelemetry/api";
 import type { Received } from "../broker/protocol.js";
-import { RetryLater, TallyError } from "../errors.js";
+import { Postpone, RetryLater, TallyError } from "../errors.js";
 import type { Outgoing } from "./encoding.js";
 import { describe, withoutParameters } from "./problems.js";
 import { check } from "./settings.js";
@@ -86,6 +86,7 @@ export class Tracing {
         const outcome = await attempt();
         if (outcome.kind === "duplicate") span.setAttribute("messaging.tallymq.outcome", "Duplicate");
         else if (outcome.error instanceof RetryLater) span.setAttribute("messaging.tallymq.outcome", "RetryLater");
+        else if (outcome.error instanceof Postpone) span.setAttribute("messaging.tallymq.outcome", "Postpone");
         else if ("error" in outcome) recordFailure(api, span, outcome.error);
         return outcome;
       });

@@ -1,9 +1,13 @@
 import type { Received } from "../broker/protocol.js";
 import { causesOf } from "../common/problems.js";
 import { TallyError } from "../errors.js";
+import type { SagaCommand } from "../types.js";
 import { isVerdict } from "./handling.js";
 
-/** `failed` uses an attempt, and `outage` does not. */
+/** Calls the handler, and returns its result. */
+export type Handle<Tx> = (tx: Tx, saga?: SagaCommand) => Promise<unknown>;
+
+/** `failed` uses an attempt unless its error is a Postpone, and `outage` does not. */
 export type Outcome = { kind: "applied" | "duplicate" } | { kind: "failed" | "outage"; error: unknown };
 
 /** Runs the attempts of one consumer, and tells a message's failures from outages. */
@@ -11,7 +15,7 @@ export interface Applier<Tx> {
   /** Fails if the database lacks something that the attempts need. */
   verify(): Promise<void>;
   /** Never throws. Once `abandoned` has aborted, nothing commits. */
-  apply(message: Received, handle: (tx: Tx) => Promise<void>, abandoned: AbortSignal): Promise<Outcome>;
+  apply(message: Received, handle: Handle<Tx>, abandoned: AbortSignal): Promise<Outcome>;
 }
 
 /** Without a database there is no inbox, so each delivery calls the handler. */

@@ -7,8 +7,9 @@ import type { Subscription } from "../common/settings.js";
 import { now, sleep, within } from "../common/time.js";
 import type { Tracing } from "../common/tracing.js";
 import { Reject } from "../errors.js";
+import { isCommandFor } from "../sagas/protocol.js";
 import type { RunningHandler } from "../types.js";
-import type { Applier, Outcome } from "./applier.js";
+import type { Applier, Handle, Outcome } from "./applier.js";
 import { Backlog } from "./backlog.js";
 import { FailureLog } from "./failure-log.js";
 import type { Gate } from "./gate.js";
@@ -20,6 +21,9 @@ const OUTAGE_PAUSE_MS = 1_000;
 /** At a stop, a reply that is on its way gets this time to arrive, so that its messages can be given back. */
 const LAST_REPLY_MS = 250;
 const SLOW_AFTER_LEASES = 4;
+
+/** Why a handler has not begun: its run's lease may be lost, or a stop or a failed call has interrupted it. */
+type Skipped = { kind: "lost" | "interrupted" };
 
 /** What the consumers of one client share. */
 export interface Shared {
@@ -45,19 +49,20 @@ export class Consumer<Tx> {
   /** The running handlers may no longer commit. */
   readonly #abandoned = new AbortController();
   #fetching: Promise<unknown> = Promise.resolve();
+  #hasWarnedOfSaga = false;
 
   constructor(
     private readonly subscription: Subscription<Tx>,
     private readonly applier: Applier<Tx>,
     private readonly shared: Shared,
   ) {
-    const { group, topic, concurrency, leaseMs, timeoutMs } = subscription;
+    const { group, topic, concurrency, leaseMs, timeoutMs, keyRuns } = subscription;
     const { broker, problems } = shared;
     this.#name = `${topic} for ${group}`;
     this.#handling = `Handling ${this.#name}`;
     const wake = () => this.#backlog.changed.notify();
     this.#workers = Array.from({ length: concurrency }, () => new Worker(timeoutMs, this.#abandoned.signal, wake));
-    this.#backlog = new Backlog(() => this.#workers.filter((worker) => !worker.isBlocked).length);
+    this.#backlog = new Backlog(() => this.#workers.filter((worker) => !worker.isBlocked).length, keyRuns);
     this.#leases = new Leases(broker, leaseMs, problems);
     this.#failures = new FailureLog(group, problems);
     setMaxListeners(0, this.#stopping.signal, this.#abandoned.signal); // Each worker may listen.
@@ -136,13 +141,14 @@ export class Consumer<Tx> {
   async #fetch(maxMessages: number, waitMs: number): Promise<void> {
     const { topic, group, leaseMs } = this.subscription;
     const options = { decompress: true, refundExpired: true, manualAttempts: true };
-    const request = { topic, consumerGroup: group, maxMessages, waitMs, leaseMs, ...options };
+    const maxPerKey = this.#backlog.runLength;
+    const request = { topic, consumerGroup: group, maxMessages, maxPerKey, waitMs, leaseMs, ...options };
     const { messages } = await this.shared.broker.call("Receive", request, waitMs, this.#deaf.signal);
     // After an outage, another process may have taken the messages, so that no outcome here would end the problem.
     if (messages.length === 0 && this.#backlog.running.size === 0) this.shared.problems.clear(this.#handling);
     for (const message of messages) this.#leases.hold(message);
     if (this.#stopping.signal.aborted || this.blockage) this.#leases.release(messages);
-    else this.#backlog.add(messages);
+    else this.#leases.forget(this.#backlog.add(messages));
   }
 
   async #work(worker: Worker): Promise<void> {
@@ -155,7 +161,7 @@ export class Consumer<Tx> {
         this.#backlog.finish(message);
         if (worker.isBlocked) await this.#waitForAbandonedCall(worker);
       } else {
-        await this.#backlog.changed.until(() => this.#backlog.hasWaiting || stopping.aborted);
+        await this.#backlog.changed.until(() => this.#backlog.hasReady || stopping.aborted);
       }
     }
   }
@@ -170,13 +176,14 @@ export class Consumer<Tx> {
     await this.#backlog.changed.until(() => !worker.isBlocked || this.#stopping.signal.aborted);
   }
 
-  /** Returns undefined if the handler has not begun. */
-  async #apply(message: Received, worker: Worker): Promise<Outcome | undefined> {
+  async #apply(message: Received, worker: Worker): Promise<Outcome | Skipped> {
     const stopping = this.#stopping.signal;
     const { topic, group, leaseMs } = this.subscription;
     const leave = await this.shared.gate.enter({ topic, isSuspect: message.suspect, leaseMs }, stopping);
     try {
-      if (stopping.aborted || (message.suspect && !(await this.#leases.beginAttempt(message)))) return undefined;
+      if (stopping.aborted) return { kind: "interrupted" };
+      if (this.#backlog.isFollower(message) && this.#leases.mayBeLost(message)) return { kind: "lost" };
+      if (message.suspect && !(await this.#leases.beginAttempt(message))) return { kind: "interrupted" };
       worker.busySince = now();
       return await this.shared.tracing.process(message, group, () => this.#attempt(message, worker));
     } finally {
@@ -189,10 +196,11 @@ export class Consumer<Tx> {
   async #attempt(message: Received, worker: Worker): Promise<Outcome> {
     const { subscription } = this;
     const abandoned = this.#abandoned.signal;
-    const handle = async (tx: Tx) => {
+    this.#warnIfUnanswered(message);
+    const handle: Handle<Tx> = async (tx, saga) => {
       if (message.compression) throw new Reject("The body is damaged, or too large for the broker to decompress.");
-      await worker.call((signal) =>
-        subscription.handler(decode(message, subscription, signal, this.shared.problems), tx),
+      return worker.call((signal) =>
+        subscription.handler(decode({ ...message, saga }, subscription, signal, this.shared.problems), tx),
       );
     };
     const outcome = await this.applier.apply(message, handle, abandoned);
@@ -200,17 +208,31 @@ export class Consumer<Tx> {
     return outcome;
   }
 
-  async #settle(message: Received, outcome: Outcome | undefined): Promise<void> {
-    if (!outcome || outcome.kind === "outage") {
-      if (outcome) this.shared.problems.report(this.#handling, outcome.error);
-      // A released message is due again at once.
-      await sleep(OUTAGE_PAUSE_MS, this.#stopping.signal);
-      this.#leases.release([message]);
-      return;
+  async #settle(message: Received, outcome: Outcome | Skipped): Promise<void> {
+    const backlog = this.#backlog;
+    if (outcome.kind === "applied" || outcome.kind === "duplicate") {
+      this.shared.problems.clear(this.#handling);
+      this.#leases.acknowledge(message, backlog.hasFollowers(message));
+    } else if (outcome.kind === "failed") {
+      this.shared.problems.clear(this.#handling);
+      void this.#leases.fail(message, outcome.error, backlog.removeFollowers(message));
+    } else {
+      if (outcome.kind === "outage") this.shared.problems.report(this.#handling, outcome.error);
+      // A released message is due again at once, and would meet the same trouble.
+      if (outcome.kind !== "lost") await sleep(OUTAGE_PAUSE_MS, this.#stopping.signal);
+      this.#leases.release([message, ...backlog.removeFollowers(message)]);
     }
-    this.shared.problems.clear(this.#handling);
-    if (outcome.kind === "failed") this.#leases.fail(message, outcome.error);
-    else this.#leases.acknowledge(message);
+  }
+
+  #warnIfUnanswered(message: Received): void {
+    const { group, sagaParticipant } = this.subscription;
+    if (sagaParticipant || this.#hasWarnedOfSaga || !isCommandFor(group, message)) return;
+    this.#hasWarnedOfSaga = true;
+    this.shared.problems.log(
+      "warn",
+      `The handler of ${this.#name} has received a saga's command. Unless it replies itself, the saga gets no ` +
+        "answer. Give it the option `sagaParticipant: true`.",
+    );
   }
 
   /** Renewals would hide a handler that hangs, or whose connection has died in silence. */

@@ -1,8 +1,8 @@
 import type { Received } from "../broker/protocol.js";
 import { describe, type Problems, withoutParameters } from "../common/problems.js";
 import { now } from "../common/time.js";
-import { Reject, RetryLater } from "../errors.js";
-import { StaleDelivery } from "./inbox.js";
+import { asksForDelay } from "../errors.js";
+import { isFinalFailure } from "./handling.js";
 
 /** The most errors in a window, so that a storm does not use up an error tracker's quota. */
 const ERRORS_MAX = 10;
@@ -18,14 +18,15 @@ export class FailureLog {
     private readonly problems: Problems,
   ) {}
 
-  log({ id, topic, attempt, lastAttempt }: Received, error: unknown): void {
+  log(message: Received, error: unknown): void {
+    const { id, topic, attempt } = message;
     const subject = `Message ${id} of ${topic}`;
-    const isFinal = (error instanceof Reject || lastAttempt) && !(error instanceof StaleDelivery);
+    const isFinal = isFinalFailure(message, error);
     if (isFinal && this.#countDeadLetter() <= ERRORS_MAX) {
       const note = this.#deadLetters === ERRORS_MAX ? " (further ones are warnings for up to a minute)" : "";
       const text = `${subject} becomes a dead letter of group ${this.group} after attempt ${attempt}${note}`;
       this.problems.log("error", `${text}: ${describe(error)}`, withoutParameters(error));
-    } else if (isFinal || !(error instanceof RetryLater)) {
+    } else if (isFinal || !asksForDelay(error)) {
       const text = `${subject} has failed in group ${this.group}, attempt ${attempt}`;
       this.problems.log("warn", `${text}: ${describe(error)}`, withoutParameters(error));
     }

@@ -1,8 +1,10 @@
-import { Reject, RetryLater } from "../errors.js";
+import type { Received } from "../broker/protocol.js";
+import { asksForDelay, Postpone, Reject } from "../errors.js";
 import { HandlerRun, type Publisher } from "../sending/publisher.js";
 import { isConflict } from "../tables/failures.js";
 import { mark, unmark } from "../tables/mark.js";
 import type { Session } from "../tables/sql.js";
+import { StaleDelivery } from "./inbox.js";
 import type { Interrupter } from "./interrupter.js";
 import { HandlerTimeout } from "./worker.js";
 
@@ -20,7 +22,13 @@ export interface Failure {
 
 /** Returns whether the handler itself has said what becomes of the message. */
 export function isVerdict(error: unknown): boolean {
-  return error instanceof Reject || error instanceof RetryLater;
+  return error instanceof Reject || asksForDelay(error);
+}
+
+/** Returns whether a failed attempt makes its message a dead letter. */
+export function isFinalFailure({ lastAttempt }: Received, error: unknown): boolean {
+  if (error instanceof Postpone || error instanceof StaleDelivery) return false;
+  return lastAttempt || error instanceof Reject;
 }
 
 /**

@@ -1,12 +1,14 @@
 import type { Received } from "../broker/protocol.js";
+import type { Outgoing } from "../common/encoding.js";
 import { describe, type Problems } from "../common/problems.js";
 import type { Subscription } from "../common/settings.js";
 import { abortable, backoffMs, sleep } from "../common/time.js";
-import { Reject, RetryLater } from "../errors.js";
+import { asksForDelay, Reject, TallyError } from "../errors.js";
 import type { Publisher } from "../sending/publisher.js";
-import type { Database } from "../tables/database.js";
+import type { Database, Transactions } from "../tables/database.js";
 import { explain, isConflict, isConstraintViolation } from "../tables/failures.js";
-import { type Applier, hasMissedBroker, type Outcome } from "./applier.js";
+import type { Session } from "../tables/sql.js";
+import { type Applier, type Handle, hasMissedBroker, type Outcome } from "./applier.js";
 import { type Failure, isVerdict, runHandler } from "./handling.js";
 import { Inbox, StaleDelivery } from "./inbox.js";
 import { Interrupter } from "./interrupter.js";
@@ -19,6 +21,20 @@ const FREE_LOSSES_MAX = 4;
 const LOSSES_KEPT_MAX = 10_000;
 /** After a time limit, the worker waits no longer for the rollback, because the connection may be dead. */
 const ROLLBACK_MS_MAX = 5_000;
+
+/** Work that surrounds a handler, and commits with it. */
+export interface Interceptor {
+  /** Runs before the transaction begins. */
+  readAhead(database: Transactions): Promise<void>;
+  enter(db: Session): Promise<Entry>;
+}
+
+/** What an interceptor has decided in one transaction. */
+export interface Entry {
+  readonly runsHandler: boolean;
+  /** Takes the handler's result, and returns a reply to publish. */
+  leave(result: unknown): Promise<Outgoing>;
+}
 
 /** Runs a handler in the inbox's transaction, so that its work takes effect once. */
 export class InboxApplier<Tx> implements Applier<Tx> {
@@ -41,11 +57,16 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     if (this.subscription.timeoutMs) await this.#interrupter.requireSafeAdapter();
   }
 
-  async apply(message: Received, handle: (tx: Tx) => Promise<void>, abandoned: AbortSignal): Promise<Outcome> {
-    let outcome = await this.#applyOnce(message, handle, abandoned);
+  async apply(
+    message: Received,
+    handle: Handle<Tx>,
+    abandoned: AbortSignal,
+    interceptor?: Interceptor,
+  ): Promise<Outcome> {
+    let outcome = await this.#applyOnce(message, handle, abandoned, interceptor);
     for (let retries = 0; retries < CONFLICT_RETRIES_MAX && isWorthRepeating(outcome); retries++) {
       if (!(await sleep(backoffMs(retries, CONFLICT_BACKOFF_MS_MAX), abandoned))) break;
-      outcome = await this.#applyOnce(message, handle, abandoned);
+      outcome = await this.#applyOnce(message, handle, abandoned, interceptor);
     }
     if (outcome.kind === "failed" && !abandoned.aborted) {
       await this.#inbox.fence(message).catch((error) => {
@@ -55,7 +76,12 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     return outcome;
   }
 
-  async #applyOnce(message: Received, handle: (tx: Tx) => Promise<void>, abandoned: AbortSignal): Promise<Outcome> {
+  async #applyOnce(
+    message: Received,
+    handle: Handle<Tx>,
+    abandoned: AbortSignal,
+    interceptor?: Interceptor,
+  ): Promise<Outcome> {
     // An ORM may replace the error of the work with that of its ROLLBACK, so the outcome is kept here.
     let outcome: Outcome | undefined;
     let isCommitting = false;
@@ -64,6 +90,7 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     try {
       // A handler that is added after the start has not been verified.
       if (this.subscription.timeoutMs) await this.#interrupter.requireSafeAdapter();
+      await interceptor?.readAhead(this.database);
       const reading = await this.#inbox.readHorizons();
       const transaction = this.database.adapter.transaction(async (tx) => {
         const db = this.database.session(tx);
@@ -71,13 +98,12 @@ export class InboxApplier<Tx> implements Applier<Tx> {
         try {
           isDuplicate = !(await this.#inbox.claim(db, message, reading));
           if (isDuplicate) return;
+          const entry = await interceptor?.enter(db);
           abandoned.throwIfAborted();
-          failure = await runHandler(db, this.publisher, this.#interrupter, message.cause, () => handle(tx));
-          if (!failure) await this.#inbox.confirm(db, message);
+          failure = await this.#handleClaimed(message, handle, tx, db, entry);
           abandoned.throwIfAborted();
         } catch (error) {
-          const isRefused = error instanceof Reject || error instanceof StaleDelivery;
-          outcome = isRefused ? { kind: "failed", error } : { kind: "outage", error: explain(error) };
+          outcome = isRefusal(error) ? { kind: "failed", error } : { kind: "outage", error: explain(error) };
           throw error;
         }
         if (failure) {
@@ -85,7 +111,7 @@ export class InboxApplier<Tx> implements Applier<Tx> {
           if (failure.error instanceof HandlerTimeout)
             setTimeout(() => rollbackOverdue.abort(), ROLLBACK_MS_MAX).unref();
           // An adapter may keep its connection after this one.
-          if (failure.error instanceof RetryLater) throw failure.error;
+          if (asksForDelay(failure.error)) throw failure.error;
           throw new Error(`The handler has failed: ${describe(failure.error)}`);
         }
         isCommitting = true;
@@ -98,6 +124,27 @@ export class InboxApplier<Tx> implements Applier<Tx> {
       // If the COMMIT has succeeded after all, the next delivery is a duplicate.
       return this.#judge(message, { error, isConnectionLost: !isConstraintViolation(error) });
     }
+  }
+
+  async #handleClaimed(
+    message: Received,
+    handle: Handle<Tx>,
+    tx: Tx,
+    db: Session,
+    entry?: Entry,
+  ): Promise<Failure | undefined> {
+    let result: unknown;
+    if (!entry || entry.runsHandler) {
+      const failure = await runHandler(db, this.publisher, this.#interrupter, message.cause, async () => {
+        result = await handle(tx);
+      });
+      if (failure) return failure;
+    }
+    await this.#inbox.confirm(db, message);
+    const reply = await entry?.leave(result);
+    // Outside `runHandler` the reply gets no derived id, so the starter's inbox does not skip the answer to a repeat.
+    if (reply) await this.publisher.publish(tx, () => [reply]);
+    return undefined;
   }
 
   #judge({ id }: Received, { error, isConnectionLost }: Failure): Outcome {
@@ -113,6 +160,12 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     this.#lossesById.set(id, losses);
     return losses <= FREE_LOSSES_MAX;
   }
+}
+
+/** Returns whether the client's own work has failed because of the message, as for a reply topic that is missing. */
+function isRefusal(error: unknown): boolean {
+  if (error instanceof TallyError) return error.code !== undefined && !error.retryable;
+  return error instanceof Reject || error instanceof StaleDelivery;
 }
 
 function isWorthRepeating(outcome: Outcome): boolean {

@@ -1,8 +1,7 @@
 import type { Received } from "../broker/protocol.js";
-import { isDuplicateKey } from "./failures.js";
 import { awaitReplicaAtCommit } from "./markers.js";
-import { requireVisibleHorizons } from "./schema.js";
-import { Fragment, type Session, sql } from "./sql.js";
+import { requireVisibleRows } from "./schema.js";
+import { Fragment, insertUnlessPresent, type Session, sql } from "./sql.js";
 
 /** For each queue that was pruned, the time before which inbox rows may be gone. */
 export type Horizons = Map<number, number>;
@@ -89,7 +88,7 @@ export class InboxTables {
 
   /** @param isLocking - on MySQL, makes it a locking read, which takes no snapshot */
   async horizons(db: Session, isLocking: boolean): Promise<Horizons> {
-    await requireVisibleHorizons(db);
+    await requireVisibleRows(db, "tallymq_pruned");
     const lock = isLocking && !db.isPostgres ? sql`LOCK IN SHARE MODE` : sql``;
     const columns = sql`${db.text(sql`queue`)} AS a, ${db.text(sql`before_ms`)} AS b`;
     const rows = await db.rows(sql`SELECT ${columns} FROM tallymq_pruned WHERE ${this.#own()} ${lock}`);
@@ -102,17 +101,5 @@ export class InboxTables {
 
   #row(db: Session, id: string): Fragment {
     return sql`consumer_group = ${this.group} AND message_id = ${db.id(id)}`;
-  }
-}
-
-async function insertUnlessPresent(db: Session, insert: Fragment): Promise<boolean> {
-  if (db.isPostgres) return db.exists(sql`${insert} ON CONFLICT DO NOTHING RETURNING 1`);
-  try {
-    await db.run(insert);
-    return true;
-  } catch (error) {
-    // MySQL undoes only the statement.
-    if (isDuplicateKey(error)) return false;
-    throw error;
   }
 }

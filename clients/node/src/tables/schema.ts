@@ -24,20 +24,20 @@ export async function requireTables(db: Session, tables: Fragment): Promise<void
   await db.run(sql`SELECT 1 FROM ${tables} WHERE 1 = 0`);
 }
 
-/** Fails if row-level security may hide the horizons. Setting row_security for the role declares that it hides none. */
-export async function requireVisibleHorizons(db: Session): Promise<void> {
+/** Fails if row-level security may hide rows. Setting row_security for the role declares that it hides none. */
+export async function requireVisibleRows(db: Session, table: string): Promise<void> {
   const mayHide = sql`
     SELECT 1 FROM (
       SELECT bool_or(polpermissive) AS shows_some,
         bool_or(polpermissive AND pg_get_expr(polqual, polrelid) = 'true')
           AND bool_and(polpermissive OR pg_get_expr(polqual, polrelid) = 'true') AS shows_all
-      FROM pg_policy WHERE polrelid = to_regclass('tallymq_pruned') AND polcmd IN ('*', 'r') AND polqual IS NOT NULL
+      FROM pg_policy WHERE polrelid = to_regclass(${table}::text) AND polcmd IN ('*', 'r') AND polqual IS NOT NULL
         AND EXISTS (SELECT FROM unnest(polroles) AS id WHERE CASE WHEN id = 0 THEN true ELSE pg_has_role(id, 'USAGE') END)
-    ) AS policies WHERE row_security_active(to_regclass('tallymq_pruned')) AND (shows_all OR shows_some AND EXISTS
+    ) AS policies WHERE row_security_active(to_regclass(${table}::text)) AND (shows_all OR shows_some AND EXISTS
       (SELECT FROM pg_settings WHERE name = 'row_security' AND setting = 'on'
         AND source IN ('user', 'database user', 'client', 'session'))) IS NOT TRUE`;
   const isHidden = db.isPostgres && (await db.exists(mayHide));
-  check(!isHidden, "Row-level security may hide rows of tallymq_pruned. Give the role BYPASSRLS.");
+  check(!isHidden, `Row-level security may hide rows of ${table}. Give the role BYPASSRLS.`);
 }
 
 async function pendingStatements(db: Session): Promise<string[]> {

@@ -1,5 +1,6 @@
 import { randomUUID } from "node:crypto";
 import type { Statement } from "../adapters/adapter.js";
+import { isDuplicateKey } from "./failures.js";
 
 /** The most rows that one statement names. */
 export const IDS_MAX = 500;
@@ -104,6 +105,19 @@ export class Session {
   /** A result column that arrives as text. */
   text(column: Fragment): Fragment {
     return this.isPostgres ? sql`CAST(${column} AS text)` : sql`CAST(${column} AS CHAR)`;
+  }
+}
+
+/** Runs an INSERT of one row. Returns false if its key is taken. */
+export async function insertUnlessPresent(db: Session, insert: Fragment): Promise<boolean> {
+  if (db.isPostgres) return db.exists(sql`${insert} ON CONFLICT DO NOTHING RETURNING 1`);
+  try {
+    await db.run(insert);
+    return true;
+  } catch (error) {
+    // MySQL undoes only the statement.
+    if (isDuplicateKey(error)) return false;
+    throw error;
   }
 }
 

@@ -1,0 +1,54 @@
+import { createHash } from "node:crypto";
+import { requireVisibleRows } from "./schema.js";
+import { insertUnlessPresent, type Session, sql } from "./sql.js";
+
+/** What has become of a saga's step. */
+export interface Barrier {
+  readonly state: string;
+  /** The action's result or its reason to decline as JSON, or else empty. */
+  readonly detail: string;
+}
+
+/** The rows of one group in tallymq_barrier. The topic lets a pruner find them. */
+export class Barriers {
+  constructor(
+    private readonly group: string,
+    private readonly topic: string,
+  ) {}
+
+  /** Returns false if the step has a barrier. A concurrent command of the step waits here. */
+  insert(db: Session, step: string, { state, detail }: Barrier): Promise<boolean> {
+    const insert = sql`
+      INSERT INTO tallymq_barrier (step_id, consumer_group, topic, state, detail)
+      VALUES (${step}, ${this.group}, ${this.topic}, ${state}, ${detail || sql`NULL`})`;
+    return insertUnlessPresent(db, insert);
+  }
+
+  async lock(db: Session, step: string): Promise<Barrier | undefined> {
+    const [state, detail = ""] = await db.row(
+      sql`SELECT state, detail FROM tallymq_barrier WHERE step_id = ${step} FOR UPDATE`,
+    );
+    if (state) return { state, detail };
+    await requireVisibleRows(db, "tallymq_barrier");
+    return undefined;
+  }
+
+  async setState(db: Session, step: string, state: string): Promise<void> {
+    await db.run(sql`UPDATE tallymq_barrier SET state = ${state} WHERE step_id = ${step}`);
+  }
+
+  async setDetail(db: Session, step: string, detail: string): Promise<void> {
+    await db.run(sql`UPDATE tallymq_barrier SET detail = ${detail} WHERE step_id = ${step}`);
+  }
+
+  /** Returns the text before which the group's step ids may have been pruned. */
+  async watermark(db: Session): Promise<string> {
+    const id = `pruned-${createHash("sha256").update(this.group).digest("hex").slice(0, 32)}`;
+    const [watermark = ""] = await db.row(sql`SELECT state FROM tallymq_barrier WHERE step_id = ${id}`);
+    // A pruner stores a horizon before any watermark.
+    const mayBeHidden = sql`
+      SELECT 1 FROM tallymq_pruned WHERE consumer_group = ${this.group} AND row_security_active('tallymq_barrier')`;
+    if (!watermark && db.isPostgres && (await db.exists(mayBeHidden))) await requireVisibleRows(db, "tallymq_barrier");
+    return watermark;
+  }
+}
