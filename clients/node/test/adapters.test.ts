@@ -5,12 +5,23 @@ import { describe, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
 import type { Knex } from "knex";
-import { drizzleAdapter, mysql2Adapter, pgAdapter, Reject, RetryLater, Tally } from "tallymq";
+import {
+  Decline,
+  drizzleAdapter,
+  type Message,
+  mysql2Adapter,
+  Postpone,
+  pgAdapter,
+  Reject,
+  RetryLater,
+  Tally,
+} from "tallymq";
 import { open, STACKS, VARIANTS } from "./stacks.js";
+import { Starter } from "./starter.js";
 import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 const fail = () => Promise.reject(new Error("out of stock"));
-/** After this failure, pg and mysql2 pass the connection on. */
+/** After this failure, pg passes the connection on. */
 const postpone = () => Promise.reject(new RetryLater("out of stock", 0));
 
 /** Finds the caller's transaction at each use, as `@InjectTransaction()` does. */
@@ -47,6 +58,48 @@ test("a single connection is refused", async (t) => {
 
 for (const stack of STACKS) {
   describe(stack, () => {
+    test("a participant commits an action with its result, and rolls a declined one back", async (t) => {
+      const service = await Service.start(t, stack);
+      const starter = await Starter.start(t, service);
+      const act = async ({ saga }: Message, tx: unknown) => {
+        await service.write(tx, `${saga?.id} ${saga?.phase}`);
+        if (saga?.id === "b") throw new Decline("geschlossen für immer");
+        return { seat: "ä?$1" };
+      };
+      service.tally.handle(service.topic, act, { sagaParticipant: true });
+      const done = { outcome: "done", detail: { seat: "ä?$1" } };
+      assert.deepEqual(await starter.ask("a", "action"), done);
+      assert.deepEqual(await starter.ask("a", "action"), done);
+      assert.deepEqual(await starter.ask("a", "compensation"), { outcome: "compensated", detail: null });
+      assert.deepEqual(await starter.ask("b", "action"), { outcome: "declined", detail: "geschlossen für immer" });
+      assert.deepEqual(await service.rows(), ["a action", "a compensation"]);
+    });
+
+    test("a handler marks its job as failed in the last attempt, after a savepoint's rollback", async (t) => {
+      const service = await Service.start(t, stack, { mode: "test" });
+      service.tally.handle(service.topic, async ({ lastAttempt }, tx) => {
+        try {
+          await service.savepoint(tx, async (inner) => {
+            await service.write(inner, "half done");
+            await service.publish(inner, "done");
+            await service.sql("SELECT 1 FROM missing", inner);
+          });
+        } catch (error) {
+          if (!lastAttempt) throw error;
+          await service.write(tx, "failed");
+          await service.publish(tx, "failed");
+        }
+      });
+      const testing = service.tally.testing();
+      await assert.rejects(testing.deliver(service.topic, "job"));
+      await testing.deliver(service.topic, "job", { lastAttempt: true });
+      assert.deepEqual(await service.rows(), ["failed"]);
+      assert.deepEqual(
+        (await testing.published()).map(({ payload }) => payload),
+        ["failed"],
+      );
+    });
+
     test("a message shares the fate of a row at its place", async (t) => {
       const service = await Service.start(t, stack);
       const both = async (tx: unknown, label: string) => {
@@ -331,18 +384,36 @@ async function connectionId(service: Service, tx: unknown): Promise<string> {
   return String(row?.id);
 }
 
-for (const stack of ["driver", "drizzle"]) {
-  test(`RetryLater costs ${stack} no connection`, async (t) => {
+for (const stack of IS_POSTGRES ? ["driver", "drizzle"] : ["drizzle"]) {
+  test(`RetryLater and Postpone cost ${stack} no connection`, async (t) => {
     const service = await Service.start(t, stack, {}, 1);
     const ids = new Set<string>();
     await service.tally.send(service.topic, "a", { key: "k" });
-    await service.received(async ({ attempt }, tx) => {
+    const delays = [new RetryLater("not yet", 0), new Postpone(0)];
+    await service.received(async (_, tx) => {
       ids.add(await connectionId(service, tx));
-      if (attempt === 1) throw new RetryLater("not yet", 0);
+      if (delays.length > 0) throw delays.pop();
     });
     assert.equal(ids.size, 1);
   });
 }
+
+test("a session's lock, temporary table or prepared statement does not outlive RetryLater", async (t) => {
+  const service = await Service.start(t, "driver", {}, 1);
+  const other = await Service.create(t);
+  const leaveBehind = (text: string) =>
+    assert.rejects(
+      service.transaction((tx) => service.sql(text, tx).then(postpone)),
+      RetryLater,
+    );
+  const tryLock = `SELECT ${IS_POSTGRES ? "pg_try_advisory_lock(7)" : "GET_LOCK('job', 0)"} AS granted`;
+  await leaveBehind(tryLock);
+  await waitFor("the lock", async () => (await other.sql(tryLock))[0]?.granted);
+  // The second one would find its name taken.
+  const create = IS_POSTGRES ? "PREPARE job AS SELECT 1" : "CREATE TEMPORARY TABLE job (id INT)";
+  await leaveBehind(create);
+  await leaveBehind(create);
+});
 
 test("a handler's error ends the driver's session, with the locks and settings that it has left", async (t) => {
   const service = await Service.start(t, "driver", {}, 1);

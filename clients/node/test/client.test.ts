@@ -3,7 +3,16 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
-import { type Adapter, type Message, RetryLater, Tally, type TallyOptions, type Topic } from "tallymq";
+import {
+  type Adapter,
+  type Message,
+  noDatabase,
+  Postpone,
+  RetryLater,
+  Tally,
+  type TallyOptions,
+  type Topic,
+} from "tallymq";
 import { open } from "./stacks.js";
 import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
 
@@ -57,6 +66,9 @@ test("a wrong setting is named", async (t) => {
   }
   await assert.rejects(tally.send(topic, "early"), /has not started/);
   assert.throws(() => tally.handle(topic, () => {}, { concurrency: 0 }), /`concurrency` must be/);
+  const mailer = new Tally({ service: name, database: noDatabase });
+  assert.throws(() => mailer.handle(topic, () => {}, { sagaParticipant: true }), /needs a database/);
+  assert.throws(() => new Postpone("5s" as never), /delay of Postpone must be/);
   tally.handle("missing", () => {});
   assert.throws(() => tally.handle("missing", () => {}), /has a handler for missing/);
   await assert.rejects(tally.start(), { code: "UNKNOWN_TOPIC" });
@@ -267,6 +279,16 @@ test("the test mode shows what has committed, and runs handlers in transactions"
   assert.deepEqual([await payloads(), await service.rows()], [["plain", "good reply"], ["good"]]);
   tally.testing().clear();
   assert.deepEqual(await payloads(), []);
+});
+
+test("an action that returns too much, such as its driver's result, is rolled back", async (t) => {
+  const service = await Service.start(t, "driver", { mode: "test" });
+  // Each of these letters takes six bytes.
+  const act = (_: Message, tx: unknown) => service.write(tx, "a").then(() => "ä".repeat(171));
+  service.tally.handle(service.topic, act, { sagaParticipant: true });
+  const saga = { id: "1", name: "order", phase: "action", results: [] } as const;
+  await assert.rejects(service.tally.testing().deliver(service.topic, "a", { saga }), /has 1028 bytes/);
+  assert.deepEqual(await service.rows(), []);
 });
 
 test("a publish that fails after the rollback of its savepoint leaves the transaction alone", async (t) => {

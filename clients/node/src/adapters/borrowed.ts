@@ -1,5 +1,5 @@
 import { within } from "../common/time.js";
-import { RetryLater } from "../errors.js";
+import { asksForDelay } from "../errors.js";
 import { type Isolation, lateStatement } from "./adapter.js";
 
 /** A ROLLBACK waits behind a statement in flight. After this time, closing the connection rolls back instead. */
@@ -14,8 +14,8 @@ interface Queryable {
 /** A connection from a pool of pg or mysql2. */
 export interface Borrowed<Connection> {
   readonly connection: Connection;
-  /** The members that give out another way to send statements. Only closing the connection stops those. */
-  readonly unguardedMembers: readonly unknown[];
+  /** Returns whether a ROLLBACK would undo all that the open transaction has done to its session. */
+  isSessionClean(): Promise<boolean>;
   begin(isolation?: Isolation): Promise<unknown>;
   release(): void;
   destroy(): void;
@@ -29,37 +29,33 @@ export async function transact<Connection extends Queryable>(
 ): Promise<void> {
   const { connection } = borrowed;
   let hasFailed = false;
-  let isReusable = false;
   const guarded = new Proxy(connection, {
     get(target, name) {
       const member = Reflect.get(target, name);
-      if (borrowed.unguardedMembers.includes(name)) {
-        if (hasFailed) throw lateStatement();
-        isReusable = false;
-      }
       if (typeof member !== "function" || !STATEMENT_METHODS.includes(name)) return member;
       return (...parameters: unknown[]) => (hasFailed ? refuse(parameters) : member.apply(target, parameters));
     },
   });
   try {
     await borrowed.begin(isolation);
-    isReusable = true;
     await work(guarded);
     await connection.query("COMMIT");
   } catch (error) {
     hasFailed = true;
-    const hasRolledBack = isReusable && (await rollBack(connection));
-    // Any other error may have left session locks or settings, or come from a server that has become a replica.
-    if (hasRolledBack && error instanceof RetryLater) borrowed.release();
+    // Any other error may come from a server that has become a replica.
+    if (asksForDelay(error) && (await within(ROLLBACK_MS_MAX, rollBackIfClean(borrowed)))) borrowed.release();
     else borrowed.destroy();
     throw error;
   }
   borrowed.release();
 }
 
-async function rollBack(connection: Queryable): Promise<boolean> {
+async function rollBackIfClean(borrowed: Borrowed<Queryable>): Promise<boolean> {
   try {
-    return (await within(ROLLBACK_MS_MAX, connection.query("ROLLBACK"))) !== undefined;
+    // It asks first, because after the ROLLBACK a pooler gives the session to another client.
+    if (!(await borrowed.isSessionClean())) return false;
+    await borrowed.connection.query("ROLLBACK");
+    return true;
   } catch {
     return false;
   }

@@ -30,7 +30,8 @@ async function borrow<Connection extends PoolConnection>(pool: Pool<Connection>)
   const connection = await pool.getConnection();
   return {
     connection,
-    unguardedMembers: ["prepare", "connection"],
+    // Locks, settings and temporary tables all outlive a ROLLBACK, and a reset would also undo the pool's own set-up.
+    isSessionClean: async () => false,
     async begin(isolation) {
       if (isolation) await connection.query(`SET TRANSACTION ISOLATION LEVEL ${isolation}`);
       await connection.query("BEGIN");

@@ -2,6 +2,11 @@ import { check } from "../common/settings.js";
 import { type Adapter, poolSizeOf } from "./adapter.js";
 import { type Borrowed, transact } from "./borrowed.js";
 
+/** Unlike settings and temporary tables, these outlive a ROLLBACK. */
+const SESSION_STATE = `
+  SELECT 1 FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()
+  UNION ALL SELECT 1 FROM pg_prepared_statements WHERE from_sql`;
+
 interface PoolClient {
   query(text: string, values?: string[]): Promise<{ rows: unknown[] }>;
   on(event: "error", listener: () => void): unknown;
@@ -33,7 +38,7 @@ export async function borrowFromPg<Client extends PoolClient>(pool: Pool<Client>
   client.on("error", ignore);
   return {
     connection: client,
-    unguardedMembers: [],
+    isSessionClean: async () => (await client.query(SESSION_STATE)).rows.length === 0,
     begin: (isolation) => client.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : "BEGIN"),
     release() {
       client.off("error", ignore);
