@@ -7,7 +7,7 @@ import { ClsPluginTransactional, type TransactionalAdapter, TransactionHost } fr
 import { TransactionalAdapterTypeOrm } from "@nestjs-cls/transactional-adapter-typeorm";
 import type { Knex } from "knex";
 import { ClsModule } from "nestjs-cls";
-import { type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
+import { Decline, type Message, RetryLater, Tally, typeormAdapter } from "tallymq";
 import { TallyModule, type TallyModuleOptions } from "tallymq/nestjs";
 import { DataSource, type EntityManager } from "typeorm";
 import {
@@ -17,6 +17,7 @@ import {
   runInTransaction,
   StorageDriver,
 } from "typeorm-transactional";
+import { Starter } from "./starter.js";
 import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, SLEEP, waitFor } from "./support.js";
 
 type Configure = (source: DataSource, host: TransactionHost) => Partial<TallyModuleOptions<EntityManager>>;
@@ -191,6 +192,21 @@ test("a service of typeorm-transactional joins the handler's transaction", async
   }));
   const run = (text: string) => runInTransaction(() => source.manager.query(text));
   await assertCreditsOnce(service, tally, run).finally(() => app.close());
+});
+
+test("a Decline in a joined service rolls its work back, and answers the saga", async (t) => {
+  const service = await Service.create(t);
+  const { app, tally, host } = await startApplication(t, service, (_, transactionHost) => ({ transactionHost }));
+  await service.tally.start();
+  const starter = await Starter.start(t, service);
+  const reserve = async () => {
+    await (host.tx as EntityManager).query(`INSERT INTO ${service.name} VALUES ('reserved')`);
+    throw new Decline("sold out");
+  };
+  tally.handle(service.topic, () => host.withTransaction(reserve), { sagaParticipant: true });
+  const reply = await starter.ask("a", "action").finally(() => app.close());
+  assert.deepEqual(reply, { outcome: "declined", detail: "sold out" });
+  assert.deepEqual(await service.rows(), []);
 });
 
 for (const setting of ["transactionHost", "runInTransaction"]) {

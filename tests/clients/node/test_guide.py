@@ -1,13 +1,18 @@
 """A project outside the checkout installs the packed package, and runs the code of docs/guides/node.md."""
 
 import json
+import os
 import re
+import subprocess
 
 import pytest
 
+from tallymq import Decline, Step, Tally
 from tests.support import nodejs, toolchains
 from tests.support.nodes import Cluster
+from tests.support.programs import program_path
 from tests.support.servers import Postgres
+from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.needs_npm, pytest.mark.needs_postgres]
 
@@ -55,10 +60,12 @@ def project(tmp_path_factory):
     toolchains.run(folder, "npm", "install", *quick, f"./{packed}", *others)
 
     bank, *_, testing = BLOCKS
+    (participant,) = [block for block in BLOCKS if "sagaParticipant" in block]
     in_test_mode = bank.replace("new Tally({", 'new Tally({ mode: "test",')
     sources = {
         "bank.mts": bank + CALLERS,
         "testing.mts": f'import assert from "node:assert";\n{in_test_mode}{testing}await db.$client.end();\n',
+        "participant.mts": bank + participant,
         "required.cts": COMMONJS,
     }
     for name, text in sources.items():
@@ -83,6 +90,37 @@ def test_the_bank_is_exact_with_concurrent_callers_and_can_be_tested_without_a_n
         db.execute("UPDATE account SET balance = 1000")
         toolchains.run(project, "node", "testing.mjs", DATABASE_URL=server.url)
         assert db.execute(balances).fetchall() == [(900,), (1100,)]
+
+
+def charge_fee(message, _db):
+    if message.json()["amount"] < 10:
+        raise Decline("too small")
+
+
+def test_the_participant_credits_declines_and_compensates(project, cluster):
+    ended = {}
+    with Postgres() as server, server.connect() as db, Tally(cluster.url, service="shop", database=server.url) as tally:
+        db.execute((toolchains.EXAMPLES / "accounts.sql").read_text("utf-8"))
+        for topic in ("credits", "credits.undo", "fees"):
+            cluster.create_topic(topic)
+        steps = [Step("credits", group="bank", compensate="credits.undo"), Step("fees", group="shop")]
+        transfer = tally.saga("transfer", steps)
+        transfer.on_done(lambda saga, _db: ended.update({saga.id: saga.results[0]}))
+        transfer.on_failed(lambda saga, _db: ended.update({saga.id: saga.reason}))
+        tally.consumer("fees")(charge_fee)
+        tally.migrate()
+        tally.start()
+        for payee, amount in (("lilei", 100), ("nobody", 100), ("hanmeimei", 7)):
+            with tally.transaction(db) as tx:
+                transfer.start(tx, {"to": payee, "amount": amount}, id=payee)
+        environment = os.environ | {"DATABASE_URL": server.url, "TALLYMQ_SERVER": cluster.addresses}
+        with subprocess.Popen([program_path("node"), project / "participant.mjs"], env=environment) as program:
+            try:
+                wait_for("the sagas to end", lambda: len(ended) == 3)
+            finally:
+                program.kill()
+        assert ended == {"lilei": {"credited": 100}, "nobody": "account closed", "hanmeimei": "too small"}
+        assert db.execute("SELECT balance FROM account ORDER BY id DESC").fetchall() == [(1100,), (1000,)]
 
 
 def test_both_module_systems_get_one_copy_with_the_public_names(project):

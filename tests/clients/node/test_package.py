@@ -9,6 +9,8 @@ from tallymq import Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
+from tests.clients.node.suites import addresses_of, suites_for
+from tests.compatibility.releases import VERSION_0_6, export
 from tests.support import nodejs, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
@@ -17,9 +19,8 @@ from tests.support.waiting import DEADLINE_S
 
 
 def assert_node_tests_pass(name, cluster, server, **variables):
-    url = server.url if isinstance(server, Postgres) else f"mysql://root@127.0.0.1:{server.port}/bank"
     _, script = nodejs.program(f"{name}.test")
-    variables |= {"TEST_NODES": cluster.addresses, "TEST_DATABASE": url}
+    variables |= addresses_of(cluster, server)
     assert "# fail 0" in toolchains.run(nodejs.PACKAGE, "node", "--test-reporter=tap", script, **variables)
 
 
@@ -35,10 +36,8 @@ def assert_node_tests_pass(name, cluster, server, **variables):
 def test_the_adapters_and_the_client(database, tmp_path):
     with Cluster.create(tmp_path, node_count=1) as cluster, database() as server:
         cluster.start()
-        for name in ("adapters", "batches", "client", "production"):
+        for name in suites_for(server):
             assert_node_tests_pass(name, cluster, server)
-        if database is Postgres:
-            assert_node_tests_pass("nestjs", cluster, server)
         # Python can answer the checks of Node.js only if both name the database alike, through every ORM.
         with server.connect() as db, db.cursor() as cursor:
             stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
@@ -62,6 +61,28 @@ def test_tls_and_tokens(tmp_path):
             "TEST_CERTIFICATES": str(tmp_path / "certs"),
         }
         assert_node_tests_pass("secure", secure, server, **variables)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_npm
+@pytest.mark.needs_postgres
+@pytest.mark.needs_release
+def test_postponing_on_an_older_node(tmp_path):
+    with Cluster.create(tmp_path, node_count=1) as older, Postgres() as server:
+        older.nodes[0].environment = export(VERSION_0_6, tmp_path / "release")
+        older.start()
+        assert_node_tests_pass("older", older, server)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_npm
+@pytest.mark.needs_postgres
+def test_npm_test_runs_the_selected_tests():
+    selection = "--test-name-pattern=a wrong setting"
+    # Its `pretest` could install TallyMQ again, under the other tests.
+    output = toolchains.run(nodejs.PACKAGE, "npm", "test", "--ignore-scripts", "--", selection)
+    assert "a wrong setting is named" in output
+    assert "PostgreSQL: passed" in output
 
 
 @pytest.mark.needs_npm

@@ -1,0 +1,13 @@
+"""Which of the tests in clients/node/test run on a database, and how they find their servers."""
+
+from tests.support.servers import Postgres
+
+
+def suites_for(server) -> list[str]:
+    common = ["adapters", "batches", "client", "production"]
+    return [*common, "nestjs"] if isinstance(server, Postgres) else common
+
+
+def addresses_of(cluster, server) -> dict[str, str]:
+    url = server.url if isinstance(server, Postgres) else f"mysql://root@127.0.0.1:{server.port}/bank"
+    return {"TEST_NODES": cluster.addresses, "TEST_DATABASE": url}
