@@ -94,6 +94,28 @@ test("missing tables stop the start, migrations run at once, and another databas
   );
 });
 
+test("the start waits for another client that holds the server's row", async (t) => {
+  const service = await Service.start(t);
+  const { adapter } = service.stack;
+  const [timedOut, noteTimeout] = latch();
+  const database: Adapter<unknown> = {
+    ...adapter,
+    query(tx, statement) {
+      const result = adapter.query(tx, statement);
+      result.catch(noteTimeout);
+      return result;
+    },
+  };
+  const tally = new Tally({ service: service.name, nodes: NODES, database });
+  let started = Promise.resolve();
+  await service.transaction(async (tx) => {
+    await service.sql("SELECT 1 FROM tallymq_relay FOR UPDATE", tx);
+    started = tally.start();
+    await timedOut;
+  });
+  await assert.doesNotReject(started.finally(() => tally.close()));
+});
+
 test("payloads are typed and validated, and other bodies are bytes", async (t) => {
   const service = await Service.start(t, "driver", { nodes: [NOWHERE, ...NODES, NOWHERE] });
   const { tally, name } = service;

@@ -4,6 +4,7 @@ import { check } from "../common/settings.js";
 import { sleep, within } from "../common/time.js";
 import type { Anchor } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
+import { isLockTimeout } from "../tables/failures.js";
 import { type Identity, identify, recordServer } from "../tables/identity.js";
 
 const ACTIVITY = "Recording the database's server";
@@ -11,6 +12,8 @@ const HEARTBEAT_MS = 60_000;
 const RETRY_MS = 2_000;
 const REFRESH_WAIT_MS = 2_000;
 const FORMER_MAX = 64;
+/** Each try waits a second for the server's row. */
+const START_TRIES_MAX = 15;
 
 /** The pool's database, in which checks look for markers. It follows restarts and failovers. */
 export class Home {
@@ -26,7 +29,14 @@ export class Home {
   }
 
   static async open(database: Transactions): Promise<Home> {
-    return new Home(database, await heartbeat(database));
+    for (let tries = 1; ; tries++) {
+      try {
+        return new Home(database, await heartbeat(database));
+      } catch (error) {
+        // Another process may hold the row while it is busy with its own start.
+        if (!isLockTimeout(error) || tries === START_TRIES_MAX) throw error;
+      }
+    }
   }
 
   hasReplaced(id: string): boolean {
