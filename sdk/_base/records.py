@@ -23,7 +23,7 @@ from tallymq.proto import messaging_pb2
 from tallymq.proto.headers import RELAYED_HEADER, RESERVED_HEADERS, content_hash, header_of
 from tallymq.proto.refusals import Error
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint
-from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, MessageOptions, utc_time
+from tallymq.types import CONTENT_TYPE, Body, Encoder, Headers, MessageOptions, Receipt, utc_time
 
 KEY_BYTES_MAX = 1_024
 TAG_BYTES_MAX = 255
@@ -201,8 +201,10 @@ def message_id_bytes(identity: str) -> bytes:
     return bytes.fromhex(identity)
 
 
-def checked_id(identity: str) -> bytes:
-    """Return the 16 bytes of an id that the application gave. Raises IllegalId."""
+def checked_id(identity: str | Receipt) -> bytes:
+    """Return the 16 bytes of an id that the application gave. Raises IllegalId, TypeError."""
+    if isinstance(identity, Receipt):
+        raise TypeError("An id is a string, not a Receipt: write receipt.id.")
     if re.fullmatch(r"[0-9A-Fa-f]{32}", _text(identity, "An id").strip()) is None:
         raise refusal_error(Error.ILLEGAL_ID, f"{identity!r} is not an id, which has 32 hexadecimal digits.")
     return bytes.fromhex(identity.strip())

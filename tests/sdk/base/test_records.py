@@ -94,3 +94,8 @@ def test_a_misspelt_option_is_named_with_the_valid_ones(tmp_path: Path) -> None:
                     send("t", "x", hedaers={})
                 with pytest.raises(TypeError, match="Unknown argument 'compression'"):
                     send("t", "x", compression="zstd")
+
+
+def test_cancelling_a_receipt_advises_its_id(memory_broker) -> None:
+    with Tally(memory_broker.url) as tally, pytest.raises(TypeError, match=r"write receipt\.id"):
+        tally.cancel(tally.publish("t", 1))
