@@ -7,7 +7,8 @@ A message takes this path. Start with `consumer`.
 - Before the first message: `options` validates the arguments, `signature` reads what the handler takes, and `groups`
   registers with the group, under a name from `handler_names`.
 - Receiving: `subscription` has a stream to each node, and `credit` decides how much to ask for. `buffer` holds the
-  messages (`received`) and keeps their leases alive. `broadcast` replaces it for a consumer without a group.
+  messages (`received`) and keeps their leases alive, and `runs` links those of one key. `broadcast` replaces the buffer
+  for a consumer without a group.
 - Handling: `work_queue` keeps a key's messages in sequence, and `handlers` calls the application. `group_commit`
   decides which messages share a transaction, and `interceptor` lets sagas wrap the call. For `receive()`, `puller`
   hands the messages to the program instead.

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
@@ -21,6 +22,7 @@ from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import LeaseCalls, Leased, Nack, OutcomeBatcher
 from tallymq._consume.lost_leases import LostLeases
 from tallymq._consume.received import Work, credit_bytes, message_of
+from tallymq._consume.runs import Runs, rest_of_run
 from tallymq._consume.subscription import Subscription
 from tallymq._consume.work_queue import WorkQueue
 from tallymq._transport.access import ClusterAccess
@@ -56,7 +58,9 @@ class Buffer:
         self.prefetch = Prefetch(spec)
         self.subscription = Subscription(cluster, spec, self.prefetch, self)
         self.held: dict[Leased, Work] = {}
-        self.work_queue = WorkQueue(by_key=spec.ordered == "key")
+        self.work_queue = WorkQueue(by_key=spec.ordered == "key", takes_runs=spec.takes_runs)
+        self._runs = defaultdict[tuple[Credit, int], Runs](lambda: Runs(self.held, numbers_tokens=not spec.ordered))
+        """By the node's credit and the queue."""
         self._lost = LostLeases(cluster, spec)
         self._dead_letters = DeadLetterLog(spec.group)
         self._calls = LeaseCalls(spec.group, spec.topic, cluster, self._lost)
@@ -107,6 +111,7 @@ class Buffer:
         self._add_shard(shard)
         now = self._cluster.loop.time()
         is_abandoned = (delivery.queue, delivery.lease) in self._abandoned
+        has_runs = delivery.ordered_by_key and self._spec.takes_runs
         for number, record in enumerate(delivery.records.records):
             message = message_of(delivery, number, record)
             leased = Leased(delivery.queue, delivery.lease, message.offset)
@@ -118,12 +123,23 @@ class Buffer:
             self.held[leased] = work
             if is_abandoned:
                 self.release([work])
+            elif has_runs:
+                self._add_to_run(work)
             else:
                 self.work_queue.put(work)
         self._stalled = False
         self._received.set()
         self._cluster.mailbox.open()
         self.subscription.update()
+
+    def _add_to_run(self, work: Work) -> None:
+        if self.is_lost(work):
+            # Its run has ended while it was on its way. After a rejection, the broker does not revoke it.
+            self._give_back(work)
+            return
+        self._runs[work.credit, work.leased.queue].add(work)
+        self.prefetch.observe_size(work.size)
+        self.work_queue.put(work)
 
     def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
         """Release the messages of this range that are leased to the consumer, but that it does not hold.
@@ -155,13 +171,30 @@ class Buffer:
             return
         if failure is None:
             self._batchers[work.shard].acknowledge(work.leased, may_linger=self._may_linger(work))
+            if work.next_in_run is not None and self._may_have_expired(work.next_in_run):
+                # The process was paused or cut off, and another consumer may have the key by now.
+                self._release_rest(work)
             return
         self._batchers[work.shard].nack(work.leased, failure)
         has_lease = not (self.is_lost(work) or isinstance(error, StaleAttempt))
-        if has_lease and (failure.dead_letter or work.message.last_attempt):
+        was_last = work.message.last_attempt and not failure.keeps_attempt
+        if has_lease and (failure.dead_letter or was_last):
             cause = failure.reason if error is None else error
             self._dead_letters.note(work.message, cause, self._cluster.loop.time())
-        if work.message.attempt_token and not failure.dead_letter:
+        if not failure.dead_letter:
+            self._end_run(work)
+        elif work.refundable:
+            # The rest must not run before the broker has the rejection, or a crash could bring this message back
+            # after them.
+            self._release_rest(work)
+            self._end_run(work)
+
+    def _may_have_expired(self, work: Work) -> bool:
+        return self._cluster.loop.time() - work.extended_time >= self._spec.lease_ms / 1000
+
+    def _end_run(self, work: Work) -> None:
+        """Skip the later messages of the same key and lease, also those that are still on their way."""
+        if work.message.attempt_token:
             self._failures[work.shard].note(work.leased, work.message.key_hash, self._cluster.loop.time())
 
     def can_settle_later(self, work: Work) -> bool:
@@ -177,13 +210,14 @@ class Buffer:
     def _may_linger(self, work: Work) -> bool:
         """Return whether a message's acknowledgement may be delayed, to be sent together with later ones.
 
-        It may not if the next message of its key waits for it, or if a crash would cost the message an attempt. Nor may
-        it if the lease is half over, because the lease of a settled message is no longer extended.
+        It may not if the broker waits for it to deliver more of its key, or if a crash would cost the message an
+        attempt. Nor may it if the lease is half over, because the lease of a settled message is no longer extended.
         """
         if work.suspect or not work.refundable:
             return False
         is_fresh = self._cluster.loop.time() - work.extended_time < self._spec.lease_ms / 2000
-        return is_fresh and not work.message.attempt_token and self._cluster.settings.transport.lingers
+        frees_key = work.message.attempt_token and (work.next_in_run is None or work.next_in_run.lost)
+        return is_fresh and not frees_key and self._cluster.settings.transport.lingers
 
     def _drop(self, work: Work) -> None:
         if self.held.pop(work.leased, None) is not None:
@@ -223,6 +257,16 @@ class Buffer:
                 self.release([work for work in self.waiting() if work.refundable])
                 await self.flush(SETTLE_S_MIN)
                 self.subscription.resume()
+            elif not self._taker.is_busy():
+                self._release_stuck_runs(overdue)
+
+    def _release_stuck_runs(self, overdue: float) -> None:
+        """Release what waits behind a slow call, if it takes the credit that idle workers need for other keys."""
+        slow = [work for work in self.held.values() if work.running and work.ready_time <= overdue]
+        for work in slow:
+            if work.refundable and work.credit.is_crowded:
+                self._release_rest(work)
+                self.subscription.update()
 
     def waiting(self) -> list[Work]:
         """Return the messages that may go to another consumer.
@@ -237,8 +281,19 @@ class Buffer:
     def release(self, works: list[Work]) -> None:
         """Give messages back without using an attempt."""
         for work in self.drop_lost(works):
-            self._batchers[work.shard].release(work.leased, refundable=work.refundable)
-            self._forget(work)
+            self._give_back(work)
+        for key in {self.work_queue.key_of(work) for work in works}:
+            self.work_queue.retain(key, self.held)
+
+    def _release_rest(self, work: Work) -> None:
+        """Release the messages that wait behind `work` in its run."""
+        if rest := rest_of_run(work):
+            self.release(rest)
+            self._end_run(rest[0])
+
+    def _give_back(self, work: Work) -> None:
+        self._batchers[work.shard].release(work.leased, refundable=work.refundable)
+        self._forget(work)
 
     async def flush(self, timeout_s: float) -> None:
         """Wait up to `timeout_s` until the outcomes were sent."""
@@ -274,6 +329,7 @@ class Buffer:
         for work in works:
             if work.leased in lost and work.leased in self.held:
                 work.lost = True
+                self._end_run(work)
                 if work.running:
                     self._lost.note(work.leased.queue, work.leased.offset)
 

@@ -26,7 +26,7 @@ from tallymq._consume.received import Work
 from tallymq._db.tables import probe
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import StaleAttempt
-from tallymq.types import Health, Message, Reject, RetryLater, RunningHandler
+from tallymq.types import Health, Message, Postpone, Reject, RetryLater, RunningHandler
 
 log = logging.getLogger("tallymq")
 
@@ -179,6 +179,10 @@ class Consumer:
                     await self._call(worker, ordered, slot)
         except HandlingCancelled:
             return False
+        except Postpone:
+            # The single calls show which messages the handler meant.
+            self._reserved[worker] = works
+            return False
         except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, it is one message's fault
             log.info(
                 "A batch of %d messages of %s failed and is retried %s: %s",
@@ -225,6 +229,8 @@ class Consumer:
                 return False
             except RunAlone:
                 raise
+            except Postpone as postpone:
+                self._buffer.settle(work, Nack(delay_ms=_delay_ms(postpone.delay_s), keeps_attempt=True))
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
                 with worker.in_span_of(work.message):
                     self._buffer.settle(work, _nack_for(work.message, error), error)
@@ -342,8 +348,7 @@ async def _readable(worker: Worker, works: Sequence[Work]) -> list[Message]:
 def _nack_for(message: Message, error: Exception) -> Nack:
     """Return the nack for a message whose handler raised `error`. Log the error, unless it was deliberate."""
     if isinstance(error, RetryLater):
-        delay_ms = min(DELAY_MS_MAX, max(1, round(error.delay_s * 1000)))
-        return Nack(delay_ms=delay_ms, reason=cut_reason(str(error)))
+        return Nack(delay_ms=_delay_ms(error.delay_s), reason=cut_reason(str(error)))
     if isinstance(error, StaleAttempt):
         # The message's lease has ended, so the nack changes nothing. If the lease is valid after all, the message is
         # delivered again with a higher fencing token.
@@ -351,6 +356,10 @@ def _nack_for(message: Message, error: Exception) -> Nack:
     elif not isinstance(error, Reject):
         log.warning("Message %s of %s, attempt %d, failed", message.id, message.topic, message.attempt, exc_info=error)
     return Nack(reason=cut_reason(_reason(error)), dead_letter=isinstance(error, Reject))
+
+
+def _delay_ms(delay_s: float) -> int:
+    return round(min(DELAY_MS_MAX, max(1, delay_s * 1000)))
 
 
 def _reason(error: BaseException) -> str:

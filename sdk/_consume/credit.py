@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
 from collections.abc import Callable
 
@@ -18,7 +19,10 @@ ORDERED_NODE_RECORDS_MIN = 32
 """Lower than NODE_RECORDS_MIN, because nothing else limits the messages that wait behind their key."""
 RECORDS_PER_WORKER = 4
 KEY_RECORDS_MAX = 16
-"""Messages of one key that a consumer with `ordered="key"` holds at a time."""
+"""The shortest run that a consumer with `ordered="key"` asks for. Nodes before 0.7.0 keep to this length."""
+RUN_S = 0.25
+"""A run has as many messages of one key as a worker gets through in this time."""
+RUN_RECORDS_MAX = 128
 GRANTS_MAX = 16_384
 """A stream is replaced after this many grants, some 200 KiB. A proxy that limits the sum of a stream's requests would
 otherwise cut it, and the deliveries in flight would wait for their leases to expire."""
@@ -37,10 +41,20 @@ class Prefetch:
         """How many messages the handlers can work on at once."""
         per_worker = KEY_RECORDS_MAX if spec.ordered == "key" else RECORDS_PER_WORKER
         least = ORDERED_NODE_RECORDS_MIN if spec.ordered else NODE_RECORDS_MIN
-        self.node_max = spec.prefetch or max(least, per_worker * spec.concurrency, 2 * self.in_handlers)
+        self._node_base = spec.prefetch or max(least, per_worker * spec.concurrency, 2 * self.in_handlers)
+        self.node_max = self._node_base
         """The most messages held from one node, including messages that wait behind their key."""
         self.target = spec.prefetch or self.in_handlers
         """How many messages to hold from all nodes, not counting those that wait behind their key."""
+        self.run_max = 0
+        """How many messages of one key to lease at once; 0 until a message of a key-ordered topic was handled."""
+        self._record_bytes = 0.0
+        """The moving average of the sizes given to `observe_size`."""
+
+    def observe_size(self, size: int) -> None:
+        """Record the size of a message that could be part of a run."""
+        previous = self._record_bytes or size
+        self._record_bytes = previous + SMOOTHING * (size - previous)
 
     def observe(self, message_s: float) -> None:
         """Record how long a handler took per message."""
@@ -49,6 +63,18 @@ class Prefetch:
         if self._spec.prefetch is None:
             buffered = int(self._spec.concurrency * BUFFER_S / max(self._message_s, 1e-6))
             self.target = min(self.in_handlers + buffered, self._target_max)
+        if self._record_bytes:
+            self._size_runs(self._message_s)
+
+    def _size_runs(self, message_s: float) -> None:
+        """Choose the length of runs, so that the credit has room for one with each worker."""
+        spec = self._spec
+        shortest = KEY_RECORDS_MAX if spec.ordered == "key" else 1
+        room = min(CREDIT_BYTES / 2 / self._record_bytes, spec.prefetch or math.inf)
+        fitting = min(RUN_RECORDS_MAX, RUN_S / max(message_s, 1e-6), room / spec.concurrency)
+        self.run_max = max(shortest, int(fitting))
+        if spec.prefetch is None:
+            self.node_max = self._node_base + spec.concurrency * (self.run_max - shortest)
 
     def limit(self, count: int | None) -> None:
         """Ask for no more than `count` messages from now on."""
@@ -75,6 +101,8 @@ class Credit:
         self._wanted = wanted
         self._held_records = self._held_bytes = 0
         self._unused_records = self._unused_bytes = 0
+        self._run_max = 0
+        """The length of runs that the node was last told."""
         self._stopping = False
         self._due = asyncio.Event()
 
@@ -87,6 +115,11 @@ class Credit:
     def has_unused(self) -> bool:
         """Whether the node may deliver another message without a further grant. Thread-safe."""
         return not self._stopping and self._unused_records > 0 and self._unused_bytes >= CREDIT_BYTES // 2
+
+    @property
+    def is_crowded(self) -> bool:
+        """Whether the held messages may keep the node from getting another grant."""
+        return self._held_records >= self._prefetch.node_max or self._held_bytes > CREDIT_BYTES // 2
 
     def reset(self) -> None:
         """Begin a new stream, which has no credit yet."""
@@ -111,7 +144,8 @@ class Credit:
         records, size = self._available(wanted)
         workers_idle = self._prefetch.target - wanted < self._prefetch.in_handlers
         step = 1 if workers_idle and self._unused_records <= 0 else self._prefetch.step
-        if records >= step or size >= CREDIT_BYTES // 2:
+        is_run_outdated = not self._run_max / 2 <= self._prefetch.run_max <= self._run_max * 2
+        if records >= step or size >= CREDIT_BYTES // 2 or is_run_outdated:
             self._due.set()
 
     def stop(self) -> None:
@@ -129,7 +163,8 @@ class Credit:
             self._unused_records += records
             self._unused_bytes += size
             self._due.clear()
-            credit = messaging_pb2.Credit(records=records, record_bytes=size)
+            self._run_max = self._prefetch.run_max
+            credit = messaging_pb2.Credit(records=records, record_bytes=size, key_run_max=self._run_max)
             await stream.write(messaging_pb2.SubscribeRequest(credit=credit))
 
     def _available(self, wanted: int) -> tuple[int, int]:

@@ -17,8 +17,9 @@ class FailedKeys:
         self._failed: dict[tuple[int, int, int], tuple[int, float]] = {}
 
     def note(self, leased: Leased, key_hash: int, now_s: float) -> None:
-        """Record a nack, which makes the server take the key's later messages out of the lease."""
-        self._failed.setdefault((leased.queue, leased.lease, key_hash), (leased.offset, now_s))
+        """Record that a message leaves its lease without an acknowledgement, and the key's later messages with it."""
+        if not self.follows_failure(leased, key_hash):
+            self._failed[leased.queue, leased.lease, key_hash] = (leased.offset, now_s)
 
     def follows_failure(self, leased: Leased, key_hash: int) -> bool:
         """Return whether an earlier message of the same key has failed in the same lease."""

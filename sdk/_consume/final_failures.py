@@ -13,7 +13,7 @@ from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import StaleAttempt, TallyError
 from tallymq.proto import admin_pb2
-from tallymq.types import Decline, Message, Reject, Retry
+from tallymq.types import Decline, Message, Postpone, Reject, Retry
 
 log = logging.getLogger("tallymq")
 
@@ -23,7 +23,7 @@ POLICY_KEPT_S = 5.0
 
 Call = Callable[[Failed | None], Awaitable[bool]]
 """Calls the handler with the delivered message or, if a `Failed` is given, with that in its place."""
-_NO_VERDICT = (HandlingCancelled, RunAlone, StaleAttempt, Held)
+_NO_VERDICT = (HandlingCancelled, RunAlone, StaleAttempt, Held, Postpone)
 
 
 class FinalFailures:

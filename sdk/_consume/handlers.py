@@ -33,7 +33,7 @@ from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
-from tallymq.types import Decline, Message, Retry
+from tallymq.types import Decline, Message, Postpone, Retry
 
 log = logging.getLogger("tallymq")
 
@@ -44,7 +44,7 @@ Result = TypeVar("Result")
 
 ABANDONED_THREADS_MAX = 4
 """The most threads or tasks that one worker leaves behind in calls that timed out."""
-_NOT_ERRORS = (SplitBatch, Decline)
+_NOT_ERRORS = (SplitBatch, Decline, Postpone)
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,6 +96,15 @@ class ConsumerSpec:
     def takes_lists(self) -> bool:
         """Whether the handler gets a list of messages."""
         return self.batch > 0 and not self.group_commit
+
+    @property
+    def takes_runs(self) -> bool:
+        """Whether the consumer leases several messages of a key at once on a key-ordered topic.
+
+        A batch handler may rely on one message for each key, and a handler without an inbox on how little a crash
+        repeats. So those must ask for it.
+        """
+        return self.ordered == "key" or (self.source is not None and not self.takes_lists)
 
     @property
     def is_async(self) -> bool:

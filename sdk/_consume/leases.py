@@ -18,6 +18,7 @@ from tallymq._transport.channel import MESSAGING, Reply
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
 from tallymq.proto.bounds import LEASE_MS_MIN
+from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
 
@@ -30,6 +31,8 @@ ACK_INTERVAL_S = 0.05
 """Acknowledgements that nothing waits for are sent at most this often per shard, since each call costs a Raft entry."""
 ACKS_MAX = 1_024
 """This many acknowledgements are sent without waiting for the interval."""
+CANNOT_POSTPONE = "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt"
+CANNOT_POSTPONE_LOG_INTERVAL_S = 60.0
 
 
 class Leased(NamedTuple):
@@ -47,6 +50,8 @@ class Nack:
     delay_ms: int = 0
     reason: str = ""
     dead_letter: bool = False
+    keeps_attempt: bool = False
+    """Whether the message is only postponed."""
 
 
 def cut_reason(reason: str) -> str:
@@ -83,6 +88,7 @@ class LeaseCalls:
         self._group = group
         self._topic = topic
         self._cluster = cluster
+        self._next_log_time = 0.0
 
     async def acknowledge(self, shard: int, leased: Sequence[Leased], *, may_linger: bool = False) -> None:
         """Acknowledge messages. With `may_linger`, the leader waits briefly for an entry that can carry them."""
@@ -104,6 +110,19 @@ class LeaseCalls:
             )
             await self.call(shard, "NegativeAcknowledge", request, messaging_pb2.LeaseReply)
 
+    async def postpone(self, shard: int, leased: Sequence[Leased], delay_ms: int) -> None:
+        """Return messages for a later delivery with the same attempt. An older cluster gets a nack instead."""
+        request = messaging_pb2.PostponeRequest(consumer_group=self._group, delay_ms=delay_ms)
+        try:
+            await self._apply(shard, "Postpone", request, leased)
+        except TallyError as error:
+            if error.name != Error.UPGRADE_UNFINISHED:
+                raise
+            if (now := self._cluster.loop.time()) >= self._next_log_time:
+                self._next_log_time = now + CANNOT_POSTPONE_LOG_INTERVAL_S
+                log.error("%s (topic %s, group %s)", CANNOT_POSTPONE, self._topic, self._group)
+            await self.nack(shard, leased, Nack(delay_ms=delay_ms, reason=CANNOT_POSTPONE))
+
     async def release(self, shard: int, leased: Sequence[Leased]) -> None:
         """Return unhandled messages. They are due at once and keep their attempt count."""
         await self._apply(shard, "Release", messaging_pb2.ReleaseRequest(consumer_group=self._group), leased)
@@ -121,7 +140,7 @@ class LeaseCalls:
         self,
         shard: int,
         method: str,
-        request: messaging_pb2.ExtendRequest | messaging_pb2.ReleaseRequest,
+        request: messaging_pb2.ExtendRequest | messaging_pb2.ReleaseRequest | messaging_pb2.PostponeRequest,
         leased: Iterable[Leased],
     ) -> set[Leased]:
         """Send `request` for all these messages. Return the messages whose lease is lost.
@@ -230,6 +249,12 @@ class OutcomeBatcher:
             self.is_lingering = False
             self._collect()
 
+    async def _send_back(self, leased: Sequence[Leased], outcome: Nack) -> None:
+        if outcome.keeps_attempt:
+            await self._calls.postpone(self._shard, leased, outcome.delay_ms)
+        else:
+            await self._calls.nack(self._shard, leased, outcome)
+
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
         next_time = 0.0
@@ -250,11 +275,13 @@ class OutcomeBatcher:
             released, self._released = self._released, []
             cut_short, self._cut_short = self._cut_short, []
             try:
+                # Acknowledgements first: the broker forgets the attempt and the delay of a nack while an earlier
+                # message of its key is still leased.
                 if done:
                     await self._calls.acknowledge(self._shard, done, may_linger=may_linger)
                 # Dead letters first: a nack takes its key's later messages out of the lease, a dead letter does not.
                 for outcome, leased in sorted(back.items(), key=lambda item: not item[0].dead_letter):
-                    await self._calls.nack(self._shard, leased, outcome)
+                    await self._send_back(leased, outcome)
                 if released:
                     await self._calls.release(self._shard, released)
                 if cut_short:

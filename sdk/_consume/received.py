@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
@@ -81,6 +81,8 @@ class Work:
     lost: bool = False
     """Whether the message's lease has ended, so that it must be neither handled nor reported."""
     has_credit: bool = True
+    next_in_run: Work | None = field(default=None, repr=False)
+    """The next message of the same key and lease."""
 
     def return_credit(self) -> None:
         """Stop counting the message against its node's credit. Idempotent."""

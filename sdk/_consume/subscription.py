@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from tallymq._consume.conflict_log import ConflictLog
-from tallymq._consume.credit import KEY_RECORDS_MAX, Credit, Prefetch
+from tallymq._consume.credit import KEY_RECORDS_MAX, RUN_RECORDS_MAX, Credit, Prefetch
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
@@ -57,7 +57,7 @@ class Subscription:
             consumer=secrets.randbelow(2**64 - 1) + 1,
             lease_ms=spec.lease_ms,
             start_at=messaging_pb2.START_AT_EARLIEST if spec.from_start else messaging_pb2.START_AT_LATEST,
-            delivery_records_max=min(prefetch.node_max, DELIVERY_RECORDS_MAX),
+            delivery_records_max=min(max(prefetch.node_max, RUN_RECORDS_MAX), DELIVERY_RECORDS_MAX),
             key_records_max=KEY_RECORDS_MAX if spec.ordered == "key" else 0,
             refund_expired=True,
             tags=spec.tags,

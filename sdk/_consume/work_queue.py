@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
+from tallymq._consume.leases import Leased
 from tallymq._consume.received import Work
 
 
@@ -14,10 +15,14 @@ class WorkQueue:
 
     So a slow handler blocks only its own key. If keys were assigned to workers, it would block all keys of its worker,
     and the whole consumer once their messages had used up the credit.
+
+    `by_key` serializes keys on any topic, and lets a worker take several messages of a key at once. `takes_runs` alone
+    serializes them only on a key-ordered topic, and a worker gets one of each key, as it would without runs.
     """
 
-    def __init__(self, *, by_key: bool) -> None:
+    def __init__(self, *, by_key: bool, takes_runs: bool = False) -> None:
         self._by_key = by_key
+        self._takes_runs = takes_runs
         self._free: deque[Work] = deque()
         self._waiting: list[asyncio.Future[None]] = []
         """Idle workers in order of arrival. One is woken for each ready message."""
@@ -54,7 +59,7 @@ class WorkQueue:
         # Leave one message for each idle worker, and share the rest equally.
         more_free = (len(self._free) - len(self._waiting)) // (len(self._waiting) + 1)
         while len(works) < count_max:
-            behind = self._behind.get(self.key_of(works[-1]))
+            behind = self._behind.get(self.key_of(works[-1])) if self._by_key else None
             source = behind or self._free
             if (not behind and more_free <= 0) or size + source[0].plain_size > bytes_max:
                 break
@@ -74,6 +79,12 @@ class WorkQueue:
                 self._set_free(behind.popleft())
             else:
                 del self._behind[key]
+
+    def retain(self, key: int, held: Container[Leased]) -> None:
+        """Of the messages that wait behind this key, keep only the held ones. The key's worker may never finish."""
+        if behind := self._behind.get(key):
+            self._behind[key] = deque(work for work in behind if work.leased in held)
+            self.blocked -= len(behind) - len(self._behind[key])
 
     async def _wait(self) -> None:
         """Return once a ready message is reserved for the caller."""
@@ -98,4 +109,5 @@ class WorkQueue:
 
     def key_of(self, work: Work) -> int:
         """Return the key by which a message is ordered; 0 for none."""
-        return work.message.key_hash if self._by_key else 0
+        is_ordered = self._by_key or (self._takes_runs and work.message.attempt_token)
+        return work.message.key_hash if is_ordered else 0

@@ -33,7 +33,7 @@ from tallymq._inbox.own_database import OwnDatabase
 from tallymq._inbox.sql import pruning
 from tallymq._inbox.termination import Terminate, prepare_termination
 from tallymq.exceptions import StaleAttempt, TallyError
-from tallymq.types import Message, Reject, Repeat, RetryLater
+from tallymq.types import Message, Postpone, Reject, Repeat, RetryLater
 
 log = logging.getLogger("tallymq")
 
@@ -77,7 +77,7 @@ class SendFailed(Exception):
     """The broker could not store the handler's messages now. `__cause__` is the error that says why."""
 
 
-_VERDICTS = (Reject, RetryLater, HandlerTimeout)
+_VERDICTS = (Reject, RetryLater, Postpone, HandlerTimeout)
 """The exceptions that decide the outcome of an attempt, whatever has happened to the transaction."""
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+from msgspec.structs import replace
+
 from tallymq.exceptions import error_of_refusal, refusal_error
 from tallymq.memory import filters, groups
 from tallymq.memory.state import State
@@ -67,6 +69,8 @@ class Subscription:
             self._had_credit = True
             self._records += request.credit.records
             self._bytes += request.credit.record_bytes
+            if request.credit.key_run_max and self.options is not None:
+                self.options = replace(self.options, key_run_max=request.credit.key_run_max)
         if self.options is not None:
             self._state.woken.add(self.options.topic)
 

@@ -22,7 +22,7 @@ from tallymq.memory.admin import Admin
 from tallymq.memory.broadcast import Reading
 from tallymq.memory.checks import Checks, Session
 from tallymq.memory.consumers import Consumers, Subscription
-from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, release
+from tallymq.memory.leases import acknowledge, extend, negative_acknowledge, postpone, release
 from tallymq.memory.produce import ProduceStream, fence_source
 from tallymq.memory.state import State
 from tallymq.memory.streams import ReplyQueue, StreamHandler
@@ -252,5 +252,6 @@ _CALLS: dict[str, Callable[[State, bytes], Protobuf]] = {
     MESSAGING + "NegativeAcknowledge": negative_acknowledge,
     MESSAGING + "Extend": extend,
     MESSAGING + "Release": release,
+    MESSAGING + "Postpone": postpone,
     MESSAGING + "JoinGroup": groups.join_group,
 }

@@ -1,4 +1,4 @@
-"""The in-memory broker's lease calls: acknowledge, negatively acknowledge, extend and release."""
+"""The in-memory broker's lease calls: acknowledge, negatively acknowledge, extend, release and postpone."""
 
 from __future__ import annotations
 
@@ -50,6 +50,12 @@ def release(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
     """Return messages that were not handled."""
     request = messaging_pb2.ReleaseRequest.FromString(raw)
     return _answer(state, Release(request.consumer_group, ranges_of(request.ranges)))
+
+
+def postpone(state: State, raw: bytes) -> messaging_pb2.LeaseReply:
+    """Return messages for a later delivery with the same attempt."""
+    request = messaging_pb2.PostponeRequest.FromString(raw)
+    return _answer(state, Release(request.consumer_group, ranges_of(request.ranges), request.delay_ms))
 
 
 def _lose_one(state: State, group: str, leased: LeasedRange) -> tuple[LeasedRange, ...]:

@@ -159,7 +159,7 @@ def client_options(settings: Command) -> dict[str, Any]:
 
 def consumer_options(settings: Command) -> dict[str, Any]:
     options = {"concurrency": settings["workers"], "lease_s": settings["lease_ms"] / 1000}
-    if settings.get("key_runs") or settings["database"]:
+    if settings.get("key_runs"):
         options["ordered"] = "key"
     if settings.get("max_attempts"):
         options["retry"] = Retry(settings["max_attempts"], "100ms..100ms")

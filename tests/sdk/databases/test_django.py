@@ -15,7 +15,7 @@ from django.db import connections, transaction
 from django.db.transaction import TransactionManagementError
 from django.test.utils import override_settings
 
-from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Retry, StaleAttempt, Step
+from tallymq import ConfigurationError, Decline, DeliveryPath, Message, Postpone, Retry, StaleAttempt, Step
 from tallymq._consume.handlers import Worker
 from tallymq._pruning import upkeep
 from tallymq.databases.schema import table_names
@@ -85,6 +85,27 @@ def test_a_handler_publishes_on_its_connection(django_bank: DjangoBank) -> None:
     django_bank.tally.publish("orders", 1)
     django_bank.tally.start()
     assert (django_bank.bodies(), django_bank.balance()) == (["kept"], 900)
+
+
+def test_postponing_rolls_back_and_keeps_the_attempt(django_bank: DjangoBank) -> None:
+    from tallymq.django import consumer, publish
+
+    calls = []
+
+    @consumer("orders", group="bank-a", concurrency=1, retry=Retry(1))
+    def charge(message: Message, db: Any) -> None:
+        calls.append(message)
+        django_bank.take()
+        publish("transfers", f"call {len(calls)}")
+        if len(calls) == 1:
+            raise Postpone(3_600)
+
+    django_bank.tally.publish("orders", 1)
+    django_bank.tally.start()
+    assert django_bank.bodies() == []
+    django_bank.place.advance(3_601)
+    assert django_bank.bodies() == ["call 2"]
+    assert django_bank.balance() == 900
 
 
 def test_a_commit_sends_what_no_savepoint_took_back(django_bank: DjangoBank) -> None:

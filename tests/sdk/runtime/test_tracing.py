@@ -13,7 +13,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 from sqlalchemy import create_engine
 from sqlalchemy.orm import sessionmaker
 
-from tallymq import AsyncTally, Decision, DeliveryPath, Refused, Retry, RetryLater, Tally
+from tallymq import AsyncTally, Decision, DeliveryPath, Postpone, Refused, Retry, RetryLater, Tally
 from tallymq._base.records import HEADER_BYTES_MAX, HEADERS_MAX
 from tallymq.databases.schema import statements
 from tallymq.memory import Broker, SimulatedCrash
@@ -156,8 +156,9 @@ def test_a_check_function_runs_in_the_trace_of_its_half_message(broker, traces):
     assert traces.path(*traces.wait("look up")) == ["request", "prepare orders", "check orders", "look up"]
 
 
-def test_every_attempt_is_a_span_of_the_same_trace(broker, traces):
-    outcomes = [ValueError("no such account"), RetryLater(0.001)]
+@pytest.mark.parametrize("later", [RetryLater, Postpone])
+def test_every_attempt_is_a_span_of_the_same_trace(broker, traces, later):
+    outcomes = [ValueError("no such account"), later(0.001)]
     with Tally(broker.url) as tally:
 
         @tally.consumer("orders", group="billing", retry=Retry(9, "1ms..1ms"))
@@ -171,7 +172,7 @@ def test_every_attempt_is_a_span_of_the_same_trace(broker, traces):
     assert [traces.path(each) for each in attempts] == [["send orders", "process orders"]] * 3
     assert (failed.status.status_code, failed.attributes["error.type"]) == (StatusCode.ERROR, "ValueError")
     assert failed.events[0].attributes["exception.message"] == "no such account"
-    assert postponed.attributes["messaging.tallymq.outcome"] == "RetryLater"
+    assert postponed.attributes["messaging.tallymq.outcome"] == later.__name__
     assert postponed.status.status_code is handled.status.status_code is StatusCode.UNSET
     assert handled.attributes["messaging.tallymq.attempt"] > failed.attributes["messaging.tallymq.attempt"]
 

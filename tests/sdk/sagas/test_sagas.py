@@ -4,7 +4,7 @@ import threading
 
 import pytest
 
-from tallymq import Decline, Reject, Retry, RetryLater, SagaExists, Step
+from tallymq import Decline, Postpone, Reject, Retry, RetryLater, SagaExists, Step
 from tallymq.sagas import command_of
 from tests.support.sdk.banks import ask
 from tests.support.sdk.sagas import HOUR_S, REPLIES, step
@@ -57,6 +57,18 @@ def test_a_dead_lettered_action_is_declined_and_its_redrive_does_nothing(world, 
     world.errors.clear()
     world.redrive("b")
     assert (world.effects, world.ends, world.finished[0].reason) == (["a", "a.undo"], ["failed"], reason)
+
+
+def test_an_action_that_is_postponed_in_its_last_attempt_is_not_declined(world):
+    world.errors = {"a": Postpone(60)}
+    world.declare(step("a"))
+    world.serve("a", retry=Retry(1))
+    world.start()
+    assert world.ends == []
+    world.errors.clear()
+    world.settle(61)
+    assert world.effects == ["a"]
+    assert world.ends == ["done"]
 
 
 def test_a_compensation_that_overtakes_its_action_does_nothing_and_neither_does_the_late_action(world):

@@ -1,0 +1,81 @@
+"""`Postpone` rolls back and keeps the attempt, with every kind of handler."""
+
+import copy
+import logging
+from datetime import timedelta
+
+import pytest
+
+from tallymq import Postpone, Retry, Tally
+from tallymq._consume.leases import CANNOT_POSTPONE
+from tests.compatibility.releases import VERSION_0_6, export
+from tests.support.nodes import Cluster
+from tests.support.sdk.banks import balance
+from tests.support.waiting import WAIT_S, wait_for
+
+
+@pytest.mark.parametrize("options", [{}, {"batch": 3}, {"group_commit": 3}], ids=str)
+def test_only_the_postponed_message_waits_and_it_keeps_its_last_attempt(memory_broker, path, caplog, options):
+    caplog.set_level(logging.INFO, "tallymq")
+    memory_broker.stop_clock()
+    memory_broker.create_topic("t", 1)
+    pending = {10}
+    attempts = set()
+    with Tally(memory_broker.url, service="g", database=f"sqlite:///{path}") as tally:
+
+        @tally.consumer("t", concurrency=1, retry=Retry(1), **options)
+        def credit(given, db):
+            for message in given if "batch" in options else [given]:
+                attempts.add((message.attempt, message.last_attempt))
+                db.execute("UPDATE account SET balance = balance + ?", [message.json()])
+                tally.publish(db, "credited", message.json())
+                if message.json() in pending:
+                    raise Postpone(timedelta(minutes=1))
+
+        for amount in (1, 10, 100):
+            tally.publish("t", amount)
+        tally.start()
+        memory_broker.wait_until_idle(WAIT_S)
+        pending.clear()
+        memory_broker.advance(59)
+        memory_broker.wait_until_idle(WAIT_S)
+        assert balance(path) == 1101
+        memory_broker.advance(2)
+        memory_broker.wait_until_idle(WAIT_S)
+    assert balance(path) == 1111
+    assert sorted(message.json() for message in memory_broker.messages("credited")) == [1, 10, 100]
+    assert attempts == {(1, True)}
+    assert "failed" not in caplog.text
+    assert "dead letter" not in caplog.text
+
+
+def test_the_delay_is_seconds_or_a_timedelta():
+    assert Postpone(60).delay_s == 60
+    assert copy.copy(Postpone(delay=timedelta(minutes=1))).delay_s == 60
+    for wrong in ("60", None, float("nan")):
+        with pytest.raises(TypeError, match="Postpone takes"):
+            Postpone(wrong)
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+@pytest.mark.parametrize("node_count", [1, 3])
+def test_with_an_older_node_it_uses_an_attempt_and_logs_one_error(tmp_path, caplog, node_count):
+    with Cluster.create(tmp_path, node_count) as cluster:
+        cluster.nodes[-1].environment = export(VERSION_0_6, tmp_path / "release")
+        cluster.start()
+        cluster.create_topic("t")
+        attempts = []
+        with Tally(cluster.url) as tally:
+
+            @tally.consumer("t", group="g", retry=Retry(3, "1h"))
+            def poll(message):
+                attempts.append(message.attempt)
+                raise Postpone(0)
+
+            tally.start()
+            tally.publish("t", 1)
+            (letter,) = wait_for("the dead letter", lambda: list(tally.admin.list_dead_letters("g", "t")))
+    assert attempts == [1, 2, 3]
+    assert letter.reason == CANNOT_POSTPONE
+    assert caplog.text.count(CANNOT_POSTPONE) == 1

@@ -1,0 +1,130 @@
+"""What is particular to Python's runs of a key. The conformance suite has the faults in the middle of a run."""
+
+import asyncio
+
+import pytest
+
+from tallymq import AsyncTally, Reject, Tally
+from tallymq._consume import buffer, credit
+from tallymq._consume.handlers import ConsumerSpec
+from tests.compatibility.releases import VERSION_0_6, export
+from tests.support.faulty_broker import FaultyBroker
+from tests.support.nodes import Cluster
+from tests.support.waiting import WAIT_S, until, wait_for
+
+
+@pytest.mark.parametrize(
+    ("ordered", "fixed", "message_s", "size", "expected"),
+    [
+        (None, None, 0.0001, 100, 128),
+        (None, None, 0.01, 100, 25),
+        (None, None, 5, 100, 1),
+        ("key", None, 5, 100, 16),
+        (None, 8, 0.0001, 100, 2),
+        (None, None, 0.0001, 1 << 20, 2),
+    ],
+)
+def test_a_run_follows_the_handlers_speed_and_leaves_credit_for_each_worker(ordered, fixed, message_s, size, expected):
+    prefetch = credit.Prefetch(ConsumerSpec("t", "g", print, None, 4, ordered, 30_000, True, None, prefetch=fixed))
+    prefetch.observe_size(size)
+    prefetch.observe(message_s)
+    assert prefetch.run_max == expected
+    assert prefetch.node_max >= 4 * expected
+
+
+@pytest.mark.parametrize(
+    ("options", "has_runs", "shares_transactions"),
+    [
+        ({"batch": 10}, False, False),
+        ({"group_commit": 10}, True, False),
+        ({"group_commit": 10, "ordered": "key"}, True, True),
+    ],
+)
+def test_a_keys_messages_share_a_transaction_only_on_request(
+    memory_broker, path, monkeypatch, options, has_runs, shares_transactions
+):
+    monkeypatch.setattr(credit, "RUN_S", 1e6)
+    memory_broker.create_topic("t", 1, order="key")
+    leased = []
+    claimed = []
+    with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
+
+        @tally.consumer("t", group="g", concurrency=1, **options)
+        def handle(_given, db):
+            leased.append(tally.admin.describe_group("g").queues[0].leased)
+            claimed.append(db.execute("SELECT count(*) FROM tallymq_inbox").fetchone()[0])
+
+        for number in range(10):
+            tally.publish("t", number, key="it")
+        tally.start()
+        memory_broker.wait_until_idle(WAIT_S)
+    assert (max(leased) > 1) == has_runs
+    assert claimed == ([10] * 10 if shares_transactions else list(range(1, 11)))
+
+
+async def test_a_hung_run_that_has_all_the_credit_makes_room_for_other_keys(memory_broker, monkeypatch):
+    monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 0.05)
+    memory_broker.create_topic("t", 1, order="key")
+    handled = []
+    async with AsyncTally(memory_broker.url) as tally:
+
+        @tally.consumer("t", group="g", ordered="key", concurrency=2, prefetch=4)
+        async def handle(message):
+            await until(lambda: handled or message.key == "other")
+            handled.append((message.json(), message.attempt))
+
+        for number in range(1, 7):
+            await tally.publish("t", number, key="hangs")
+        await tally.publish("t", 0, key="other")
+        await tally.start()
+        await until(lambda: len(handled) == 7)
+    assert handled == [(number, 1) for number in range(7)]
+
+
+async def test_a_run_goes_on_only_once_the_broker_has_its_rejection():
+    handled = []
+    before_rejection = []
+
+    async def delay_rejection(method):
+        if method == "NegativeAcknowledge":
+            for _ in range(20):
+                await asyncio.sleep(0)
+            before_rejection.extend(handled)
+
+    with FaultyBroker() as broker:
+        broker.on_call = delay_rejection
+        broker.create_topic("t", 1, order="key")
+        async with AsyncTally(broker.url) as tally:
+
+            @tally.consumer("t", group="g", ordered="key")
+            async def handle(message):
+                if message.json() == 1:
+                    raise Reject("bad")
+                handled.append(message.json())
+
+            for number in range(4):
+                await tally.publish("t", number, key="it")
+            await tally.start()
+            await until(lambda: len(handled) == 3)
+    assert before_rejection == [0]
+    assert handled == [0, 2, 3]
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+@pytest.mark.parametrize("ordered", [None, "key"])
+def test_an_older_node_leases_as_it_did(tmp_path, path, ordered):
+    handled = []
+    with Cluster.create(tmp_path / "node", 1) as cluster:
+        cluster.nodes[0].environment = export(VERSION_0_6, tmp_path / "release")
+        cluster.start()
+        cluster.create_topic("t", queue_count=1, order="key")
+        with Tally(cluster.url, inbox=f"sqlite:///{path}") as tally:
+            tally.consumer("t", group="g", ordered=ordered)(lambda message, db: handled.append(message))
+            for number in range(60):
+                tally.publish("t", number, key="it")
+            tally.start()
+            wait_for("all messages", lambda: len(handled) == 60)
+    assert [(message.json(), message.attempt) for message in handled] == [(number, 1) for number in range(60)]
+    has_runs = len({message.attempt_token for message in handled}) < 60
+    assert has_runs == (ordered == "key")
