@@ -1,6 +1,7 @@
 package tallymq.internal.broker;
 
 import com.google.common.util.concurrent.Futures;
+import com.google.common.util.concurrent.ListenableFuture;
 import io.grpc.CallOptions;
 import io.grpc.Channel;
 import io.grpc.ClientInterceptors;
@@ -37,6 +38,8 @@ public final class Broker implements AutoCloseable {
     private static final long BACKOFF_MS_MAX = 500;
     /** Bounds the repeats of a rejected call, because a supplier may sign a new token each time. */
     private static final int TOKEN_CHANGES_MAX = 2;
+    /** How a server before 0.7.0 answers the retry of a request that a batch has stored. This client reuses no id. */
+    private static final String STORED_IN_BATCH = "REQUEST_ID_REUSED";
 
     private static final Metadata.Key<String> AUTHORIZATION =
             Metadata.Key.of("authorization", Metadata.ASCII_STRING_MARSHALLER);
@@ -47,6 +50,7 @@ public final class Broker implements AutoCloseable {
     private final Nodes nodes;
     private final CircuitBreaker breaker;
     private final Layouts layouts;
+    private final SharedCalls shared;
     private final ScheduledExecutorService timer = Threads.daemons("timer", 1);
     private final Set<Call<?, ?>> running = ConcurrentHashMap.newKeySet();
 
@@ -58,6 +62,7 @@ public final class Broker implements AutoCloseable {
         Duration openFor = settings.timeout().multipliedBy(2);
         this.breaker = new CircuitBreaker(nodeCount, CircuitBreaker.UNREACHABLE_MIN, openFor);
         this.layouts = new Layouts(this, settings.timeout());
+        this.shared = new SharedCalls(nodes, timer);
     }
 
     public Layouts layouts() {
@@ -209,7 +214,7 @@ public final class Broker implements AutoCloseable {
     }
 
     /** A unary call and its retries. */
-    private final class Call<Q, R> {
+    private final class Call<Q, R> implements SharedCalls.Member<Q, R> {
         final CompletableFuture<R> result = new CompletableFuture<>();
         private final MethodDescriptor<Q, R> method;
         private final Q request;
@@ -230,19 +235,44 @@ public final class Broker implements AutoCloseable {
             if (result.isDone()) {
                 return;
             }
-            Nodes.Node node = nodes.current();
-            long limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline.leftMs(), BACKOFF_MS_MAX));
-            var options = CallOptions.DEFAULT.withDeadlineAfter(limitMs, TimeUnit.MILLISECONDS);
             try {
                 sentToken = token();
-                var reply =
-                        ClientCalls.futureUnaryCall(withHeaders(node, sentToken).newCall(method, options), request);
-                result.whenComplete((value, error) -> reply.cancel(true));
-                reply.addListener(() -> finish(node, reply, retries), Runnable::run);
+                if (retries > 0 || !shared.offer(method, this)) {
+                    sendAlone(retries);
+                }
             } catch (RuntimeException | Error error) {
                 // On the timer's thread, it would end the renewal of leases, or leave the caller waiting for ever.
                 result.completeExceptionally(error);
             }
+        }
+
+        @Override
+        public Q request() {
+            return request;
+        }
+
+        @Override
+        public ListenableFuture<?> sendAlone(int retries) {
+            if (result.isDone()) {
+                return Futures.immediateVoidFuture();
+            }
+            try {
+                Nodes.Node node = nodes.current();
+                var reply = invoke(node, method, request);
+                result.whenComplete((value, error) -> reply.cancel(true));
+                reply.addListener(() -> finish(node, reply, retries), Runnable::run);
+                return reply;
+            } catch (RuntimeException | Error error) {
+                result.completeExceptionally(error);
+                return Futures.immediateVoidFuture();
+            }
+        }
+
+        @Override
+        public <B, S> ListenableFuture<S> invoke(Nodes.Node node, MethodDescriptor<B, S> descriptor, B message) {
+            long limitMs = waitMs + Math.min(ATTEMPT_MS, Math.max(deadline.leftMs(), BACKOFF_MS_MAX));
+            var options = CallOptions.DEFAULT.withDeadlineAfter(limitMs, TimeUnit.MILLISECONDS);
+            return ClientCalls.futureUnaryCall(withHeaders(node, sentToken).newCall(descriptor, options), message);
         }
 
         /** The key may have been rotated since it was read. */
@@ -261,7 +291,9 @@ public final class Broker implements AutoCloseable {
 
         private BrokerException translate(Nodes.Node node, Throwable cause, int retries) {
             BrokerException error = nodes.failed(node, cause);
-            if (retries == 0 || !error.errorName().equals(Layouts.REJECTED)) {
+            String name = error.errorName();
+            boolean isTooOld = name.equals(STORED_IN_BATCH) || (retries > 0 && name.equals(Layouts.REJECTED));
+            if (!isTooOld) {
                 return error;
             }
             // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
@@ -270,7 +302,8 @@ public final class Broker implements AutoCloseable {
             return BrokerException.tooOldForRetry(node.address(), error);
         }
 
-        private void finish(Nodes.Node node, Future<R> reply, int retries) {
+        @Override
+        public void finish(Nodes.Node node, Future<R> reply, int retries) {
             try {
                 if (!reply.isCancelled()) {
                     result.complete(Futures.getDone(reply));

@@ -15,7 +15,7 @@ final class BrokerException extends TallyException {
     private static final long serialVersionUID = 1;
     private static final Metadata.Key<byte[]> DETAILS =
             Metadata.Key.of("grpc-status-details-bin", Metadata.BINARY_BYTE_MARSHALLER);
-    private static final Set<Status.Code> CONNECTION_FAILURES = Set.of(
+    static final Set<Status.Code> CONNECTION_FAILURES = Set.of(
             Status.Code.UNAVAILABLE,
             Status.Code.DEADLINE_EXCEEDED,
             Status.Code.CANCELLED,

@@ -1,6 +1,7 @@
-"""The libraries that give each call a request id use added shards, also while an older server is in use."""
+"""The libraries that give each call a request id use added shards and batches, also beside an older server."""
 
 import itertools
+import re
 from contextlib import ExitStack
 
 import pytest
@@ -98,3 +99,50 @@ def test_publishes_use_added_shards_and_are_stored_once_among_old_and_new_server
     rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
     assert sorted(map(label_of, broker.stored("clicks"))) == sorted(labels)
     assert {each.queue for each in broker.stored("clicks") if each.key} == {0}, "keys keep their released queue"
+
+
+@pytest.mark.soak
+def test_concurrent_publishes_are_stored_once_among_old_and_new_servers(rig):
+    broker = rig.broker
+    balancer = rig.broker_link.proxy
+    broker.admin.create_topic("clicks", queues=1)
+    rig.start(topic="", pool_size=12)
+    numbers = itertools.count()
+    committed = []
+
+    def publish_together():
+        """One sender is refused and one rolls back, so a mix-up of results would show."""
+        senders = [rig.program.begin(f"click-{next(numbers)}") for _ in range(8)]
+        refused, undone = senders[3:5]
+        with rig.program.paused():
+            for sender in senders:
+                sender.send("publish", topic="missing" if sender is refused else "clicks", key="k", label=sender.label)
+        for sender in senders:
+            error = rig.program.wait_for("the publish", sender.take_ready).get("error")
+            assert "UNKNOWN_TOPIC" in error if sender is refused else error is None
+        for sender in senders:
+            sender.send("throw" if sender in (refused, undone) else "return")
+        committed.extend(sender.label for sender in senders if sender.outcome() == "committed")
+        rig.wait_for("the decisions", lambda: not broker.transactions("in_doubt"))
+
+    def lose_the_reply_to_a_batch(connection, is_request, chunk):
+        positions = set(re.findall(rb"[0-9a-f]{24}0000000([0-7])", chunk))
+        if connection == 1 and not is_request and len(positions) > 1:
+            raise HangUp
+        return chunk
+
+    # The old gateway gets the retries, and cannot tell a frame's transactions apart. The library must go on.
+    balancer.intercept = lose_the_reply_to_a_batch
+    rig.wait_for("a lost reply", lambda: publish_together() or balancer.accepted >= 3)
+
+    # Even connections lead to the old gateway, which does not know batches.
+    def is_at_gateway():
+        balancer.cut()
+        publish_together()
+        return balancer.accepted % 2 == 0
+
+    rig.wait_for("a connection to the gateway", is_at_gateway)
+    for _ in range(3):
+        publish_together()
+    assert len(committed) == next(numbers) // 8 * 6
+    assert sorted(map(label_of, broker.stored("clicks"))) == sorted(committed)
