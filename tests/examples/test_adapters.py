@@ -186,7 +186,7 @@ def test_a_credit_to_a_missing_account_becomes_a_dead_letter(
 
 def test_every_example_is_run() -> None:
     others = {"typed_bodies", "devices", "filters", "operate", "orders", "pull", "publish_once", "sagas", "traced"}
-    assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others, "periodic"}
+    assert {path.stem for path in (EXAMPLES / "python").glob("*.py")} == {*DRIVERS, *others, "periodic", "recipes"}
 
 
 @pytest.mark.long
