@@ -1,10 +1,12 @@
 // What does not depend on the driver or ORM, and is not part of the conformance suite.
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import {
   type Adapter,
+  Decline,
   type Message,
   noDatabase,
   Postpone,
@@ -14,6 +16,7 @@ import {
   type Topic,
 } from "tallymq";
 import { open } from "./stacks.js";
+import { Starter } from "./starter.js";
 import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
 
 const NOWHERE = "127.0.0.1:1";
@@ -92,6 +95,10 @@ test("missing tables stop the start, migrations run at once, and another databas
     other.adapter.transaction((tx) => service.publish(tx, "elsewhere")),
     /but checks look in/,
   );
+  await service.sql("DROP TABLE tallymq_barrier", other.pool);
+  const participant = new Tally({ service: `${service.name}-other`, nodes: NODES, database: other.adapter });
+  participant.handle(service.topic, () => {}, { sagaParticipant: true });
+  await assert.rejects(participant.start(), /table of TallyMQ is missing.*tallymq_barrier/);
 });
 
 test("the start waits for another client that holds the server's row", async (t) => {
@@ -301,6 +308,42 @@ test("the test mode shows what has committed, and runs handlers in transactions"
   assert.deepEqual([await payloads(), await service.rows()], [["plain", "good reply"], ["good"]]);
   tally.testing().clear();
   assert.deepEqual(await payloads(), []);
+});
+
+test("a participant reports the commands that it must give up", async (t) => {
+  const service = await Service.start(t);
+  const { tally, name } = service;
+  const starter = await Starter.start(t, service);
+  const calls: unknown[] = [];
+  const obey = ({ saga, payload }: Message) => {
+    calls.push(saga?.phase ?? payload);
+    if (saga?.phase === "compensation") throw new Decline("too late");
+  };
+  tally.handle(name, obey, { sagaParticipant: true });
+  const headersFor = (group: string) => ({ "tallymq-saga-group": group, "tallymq-saga-topic": name });
+  await tally.send(name, "malformed", { key: "k", headers: headersFor(name) });
+  await tally.send(name, "for another group", { key: "k", headers: headersFor("other") });
+  await starter.ask("a", "action");
+  assert.match(service.logs.join(), /dead letter.*malformed/);
+  assert.deepEqual(await starter.ask("a", "compensation"), { outcome: "failed", detail: "too late" });
+  assert.match(JSON.stringify(await starter.ask("b", "confirmation")), /"failed".*no record/);
+
+  const watermarkId = `pruned-${createHash("sha256").update(name).digest("hex").slice(0, 32)}`;
+  await service.sql(`INSERT INTO tallymq_barrier (step_id, state) VALUES ('${watermarkId}', 'ffffffffffff')`);
+  assert.match(JSON.stringify(await starter.ask("c", "action")), /"failed".*barrier pruned/);
+  assert.match(JSON.stringify(await starter.ask("c", "compensation")), /"failed".*barrier pruned/);
+  assert.deepEqual(await starter.ask("a", "confirmation"), { outcome: "confirmed", detail: null });
+  assert.deepEqual(calls, ["for another group", "action", "compensation", "confirmation"]);
+});
+
+test("an action whose reply is refused is rolled back, and uses an attempt", async (t) => {
+  const service = await Service.start(t);
+  const starter = await Starter.start(t, service);
+  const act = async (_: Message, tx: unknown) => void (await service.write(tx, "a"));
+  service.tally.handle(service.topic, act, { sagaParticipant: true });
+  await starter.send("a", "action", "missing.replies");
+  await waitFor("the failure", () => /attempt 1: .*UNKNOWN_TOPIC/.test(service.logs.join()));
+  assert.deepEqual(await service.rows(), []);
 });
 
 test("an action that returns too much, such as its driver's result, is rolled back", async (t) => {

@@ -26,14 +26,18 @@ export class Starter {
   }
 
   /** @param id - a hexadecimal digit */
-  async ask(id: string, phase: SagaCommand["phase"]): Promise<Reply | undefined> {
+  async send(id: string, phase: SagaCommand["phase"], replyTo: string): Promise<void> {
     const { name, tally } = this.service;
     const step = `${this.#stepPrefix}0${id}`;
-    const fields = { id, name, phase, step, group: name, topic: name, "reply-to": `${name}.replies`, results: "[]" };
+    const fields = { id, name, phase, step, group: name, topic: name, "reply-to": replyTo, results: "[]" };
     const headers = Object.fromEntries(
       Object.entries(fields).map(([field, value]) => [`tallymq-saga-${field}`, value]),
     );
     await tally.send(name, id, { key: "k", headers });
+  }
+
+  async ask(id: string, phase: SagaCommand["phase"]): Promise<Reply | undefined> {
+    await this.send(id, phase, `${this.service.name}.replies`);
     await waitFor("the reply", () => this.#replies.length > 0);
     return this.#replies.shift();
   }
