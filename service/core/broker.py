@@ -22,7 +22,6 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations import permissions
-from tallymq.service.core.operations.permissions import produce
 from tallymq.service.core.produce.frames import Frames
 from tallymq.service.core.produce.pending import Pending
 from tallymq.service.core.shares.pools import Pools
@@ -36,9 +35,9 @@ from tallymq.txn.model.outcomes import DecisionOutcome, HalfBatchStored, StoredB
 class Broker:
     """The operations of one node, its streams, and the fast path for frames.
 
-    Streams and the fast path are never forwarded, so they have no rows. They need the permissions of the operations
-    that they stand for. Every call raises `Refused` if it fails. A front wraps each request in `draining.call()`, and
-    reports any other exception through `errors.from_exception`.
+    Streams and the fast path are never forwarded, so `operations.table` does not list them. They need the permissions
+    of the operations that they stand for. Every call raises `Refused` if it fails. A front wraps each request in
+    `draining.call()`, and reports any other exception through `errors.from_exception`.
     """
 
     def __init__(
@@ -93,13 +92,15 @@ class Broker:
 
     def submit_publish(self, principal: Principal, frame: Frame) -> Pending[Accepted[StoredBatch]] | None:
         """Propose messages now. Returns None if the frame must wait or has a request id: call `publish` then."""
-        if self._metadata_wait.unknown(produce(self._authorizer, principal, frame)) or frame.request is not None:
+        topics = permissions.produce(self._authorizer, principal, frame)
+        if self._metadata_wait.unknown(topics) or frame.request is not None:
             return None
         return self._frames.publish(principal.name, frame)
 
     def submit_prepare(self, principal: Principal, frame: HalfFrame) -> Pending[Accepted[HalfBatchStored]] | None:
         """Propose half messages now. Returns None if the frame must wait or has a request id: call `prepare` then."""
-        if self._metadata_wait.unknown(produce(self._authorizer, principal, frame)) or frame.request is not None:
+        topics = permissions.produce(self._authorizer, principal, frame)
+        if self._metadata_wait.unknown(topics) or frame.request is not None:
             return None
         return self._frames.prepare(principal.name, frame)
 

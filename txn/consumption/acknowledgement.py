@@ -49,7 +49,7 @@ def acknowledge(draft: Draft, command: Acknowledge) -> RangesDone | Rejection:
             cursor = key_lock.done(draft, cursor_id, cursor, held.in_flight.first_offset, held.touched)
         return cursor
 
-    return _each(draft, command.group, command.ranges, change)
+    return _change_ranges(draft, command.group, command.ranges, change)
 
 
 def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDone | Rejection:
@@ -70,7 +70,7 @@ def negative_acknowledge(draft: Draft, command: NegativeAcknowledge) -> RangesDo
             dead_letter=command.dead_letter,
         )
 
-    return _each(draft, command.group, command.ranges, change)
+    return _change_ranges(draft, command.group, command.ranges, change)
 
 
 def extend(draft: Draft, command: Extend) -> RangesDone | Rejection:
@@ -83,7 +83,7 @@ def extend(draft: Draft, command: Extend) -> RangesDone | Rejection:
         put_range(draft, cursor_id, held.touched, replace(held.in_flight, due_ms=due_ms, refund_expired=refund_expired))
         return cursor
 
-    return _each(draft, command.group, command.ranges, change)
+    return _change_ranges(draft, command.group, command.ranges, change)
 
 
 def release(draft: Draft, command: Release) -> RangesDone | Rejection:
@@ -99,19 +99,21 @@ def release(draft: Draft, command: Release) -> RangesDone | Rejection:
         in_flight = replace(held.in_flight, suspect=False) if command.delay_ms else held.in_flight
         return refund(draft, cursor_id, cursor, in_flight, held.touched, command.delay_ms)
 
-    return _each(draft, command.group, command.ranges, change, partly=True)
+    return _change_ranges(draft, command.group, command.ranges, change, partly=True)
 
 
-def _each(
+def _change_ranges(
     draft: Draft, name: str, ranges: tuple[LeasedRange, ...], change: _Change, *, partly: bool = False
 ) -> RangesDone | Rejection:
     group = present(draft, name)
     if isinstance(group, Rejection):
         return Rejection.UNKNOWN_GROUP
-    return RangesDone(tuple([_one(draft, group, leased, change, partly) for leased in ranges]))
+    return RangesDone(tuple([_change_range(draft, group, leased, change, partly) for leased in ranges]))
 
 
-def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, partly: bool) -> Rejection | None:
+def _change_range(
+    draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, partly: bool
+) -> Rejection | None:
     queue = draft.get(keys.queue_key(leased.topic, leased.queue), QueueState)
     if queue is None or queue.dropping:
         return Rejection.UNKNOWN_QUEUE
@@ -119,10 +121,11 @@ def _one(draft: Draft, group: GroupState, leased: LeasedRange, change: _Change, 
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
     if cursor is None or not _was_leased(cursor, leased):
         return Rejection.LEASE_LOST
-    held = _held(draft, cursor_id, cursor, leased, partly)
+    held = _held_parts(draft, cursor_id, cursor, leased, partly)
     if held is None:
         return Rejection.LEASE_LOST
     if not held and queue.purges is not None and leased.first_offset < queue.purges.end_offset:
+        # This looks like a repeated acknowledgement, but a purge may have removed the messages instead.
         return Rejection.LEASE_LOST
     # Go from the highest offset down, because a failed message revokes later messages of its key from their ranges.
     for part in reversed(held):
@@ -141,14 +144,17 @@ def _was_leased(cursor: CursorState, leased: LeasedRange) -> bool:
     )
 
 
-def _held(draft: Draft, cursor_id: bytes, cursor: CursorState, leased: LeasedRange, partly: bool) -> list[_Held] | None:
+def _held_parts(
+    draft: Draft, cursor_id: bytes, cursor: CursorState, leased: LeasedRange, partly: bool
+) -> list[_Held] | None:
     """Return the parts of the range that the token holds, or None if the lease is lost.
 
     The lease is lost if any offset of the range is waiting, is a dead letter, or belongs to another lease. Offsets that
     are already acknowledged are ignored. With `partly`, the lease is lost only if the token also holds no part of the
     range.
     """
-    start, end = leased.first_offset, leased.first_offset + leased.count
+    start = leased.first_offset
+    end = leased.first_offset + leased.count
     held: list[_Held] = []
     is_lost = False
     for last_offset, in_flight in overlapping(draft, cursor_id, start, end):
@@ -172,6 +178,7 @@ def _any_dead(draft: Draft, cursor_id: bytes, start: int, end: int) -> bool:
     """Return whether any offset in [start, end) is a dead letter, which can no longer be acknowledged."""
     for _, dead in spanning(draft, keys.dead_key(cursor_id, start), end, DeadState):
         low = max(start - dead.first_offset, 0)
-        if bits.unpack(dead.outstanding) & (bits.full(end - dead.first_offset) >> low << low):
+        high = end - dead.first_offset
+        if bits.unpack(dead.outstanding) & bits.full(high) & ~bits.full(low):
             return True
     return False

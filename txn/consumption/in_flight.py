@@ -139,6 +139,7 @@ def within(in_flight: InFlightRange, start: int, end: int) -> int:
     outstanding = bits.unpack(in_flight.outstanding)
     low = max(start - in_flight.first_offset, 0)
     high = min(max(end - in_flight.first_offset, 0), outstanding.bit_length())
+    # Shifting down and up again clears the bits below `low`.
     from_low_to_high = bits.full(high) >> low << low
     return outstanding & from_low_to_high
 

@@ -9,6 +9,7 @@ When a message fails, the later messages of its key are revoked from the lease, 
 Other keys are unaffected.
 
 Blocked messages are stored as in-flight ranges with no lease and no due time, so the ack watermark accounts for them.
+`CursorState.behind` counts them.
 """
 
 from __future__ import annotations
@@ -65,26 +66,26 @@ def scan(
     for every message scanned.
     """
     scanned: list[tuple[int, int]] = []
-    free = 0
-    free_count = 0
+    leasable = 0
+    leasable_count = 0
     if not offsets or records_max <= 0:
-        return free, scanned
+        return leasable, scanned
     # How many more messages of each key may be leased.
     left: dict[int, int] = {}
     # Only an in-flight message holds a lock, so a group without any saves a range read for each key.
     has_locks = has_in_flight(cursor)
     for offset, key_hash in key_hashes_at(draft, cursor_id[keys.QUEUE_ID], start, offsets):
         if key_hash not in left:
-            is_busy = has_locks and _first(draft, cursor_id, key_hash) is not None
+            is_busy = has_locks and _lock_holder(draft, cursor_id, key_hash) is not None
             left[key_hash] = 0 if is_busy else key_records_max
         if left[key_hash]:
             left[key_hash] -= 1
-            free |= 1 << (offset - start)
-            free_count += 1
+            leasable |= 1 << (offset - start)
+            leasable_count += 1
         scanned.append((offset, key_hash))
-        if free_count == records_max:
+        if leasable_count == records_max:
             break
-    return free, scanned
+    return leasable, scanned
 
 
 def queue_up(
@@ -104,17 +105,18 @@ def queue_up(
     """
     if not scanned:
         return cursor
-    end = scanned[-1][0] + 1
+    last_offset, _ = scanned[-1]
+    end = last_offset + 1
     for offset, key_hash in scanned:
         draft.put(keys.lock_key(cursor_id, key_hash, offset), MARK)
     scanned_bits = offsets & bits.full(end - leased.first_offset)
     behind = scanned_bits ^ taken
-    for in_flight, members in (*in_runs(leased, taken), *in_runs(_behind(leased), behind)):
+    for in_flight, members in (*in_runs(leased, taken), *in_runs(_as_blocked(leased), behind)):
         put_range(draft, cursor_id, members, in_flight)
     return replace(cursor, next_offset=end, behind=cursor.behind + behind.bit_count())
 
 
-def _behind(in_flight: InFlightRange) -> InFlightRange:
+def _as_blocked(in_flight: InFlightRange) -> InFlightRange:
     """Return the range in its blocked state."""
     return replace(in_flight, attempt=0, lease=0, due_ms=0, consumer=0, refund_expired=False)
 
@@ -144,21 +146,21 @@ def reblock(
     a failed message of the same key is revoked and blocked too.
     """
     # The lowest failed offset of each key.
-    foremost: dict[int, int] = {}
+    first_failed: dict[int, int] = {}
     for offset, key_hash in key_hashes_at(draft, cursor_id[keys.QUEUE_ID], in_flight.first_offset, outstanding):
-        foremost.setdefault(key_hash, offset)
-    firsts = 0
-    for key_hash, offset in foremost.items():
+        first_failed.setdefault(key_hash, offset)
+    holders = 0
+    for key_hash, offset in first_failed.items():
         # An earlier message of the key may still be leased, and then keeps the lock.
-        if _first(draft, cursor_id, key_hash) == offset:
-            firsts |= 1 << (offset - in_flight.first_offset)
+        if _lock_holder(draft, cursor_id, key_hash) == offset:
+            holders |= 1 << (offset - in_flight.first_offset)
         start = keys.lock_key(cursor_id, key_hash, offset + 1)
         cursor = _revoke(draft, cursor_id, cursor, start, failed=in_flight, outstanding=outstanding)
-    others = outstanding ^ firsts
-    for part, members in in_runs(_behind(in_flight), others):
+    others = outstanding ^ holders
+    for part, members in in_runs(_as_blocked(in_flight), others):
         put_range(draft, cursor_id, members, part)
     count = others.bit_count()
-    return replace(cursor, leased=cursor.leased - count, behind=cursor.behind + count), firsts
+    return replace(cursor, leased=cursor.leased - count, behind=cursor.behind + count), holders
 
 
 def _revoke(
@@ -171,7 +173,7 @@ def _revoke(
     for last_offset, in_flight, members in _leased_behind(draft, cursor_id, start, failed, outstanding):
         delete_range(draft, cursor_id, last_offset, in_flight)
         left = bits.unpack(in_flight.outstanding)
-        behind = replace(_behind(in_flight), suspect=failed.suspect)
+        behind = replace(_as_blocked(in_flight), suspect=failed.suspect)
         # Ranges must not overlap, so the messages that stay leased are split around each revoked one.
         for number in bits.numbers(members):
             if below := left & bits.full(number):
@@ -197,7 +199,7 @@ def _leased_behind(
         waiters = draft.range(start, until, _CHUNK, Mark)
         for key, _ in waiters:
             offset = keys.offset_in(key)
-            has_failed = outstanding >> (offset - failed.first_offset) & 1
+            has_failed = (outstanding >> (offset - failed.first_offset)) & 1
             if has_failed:
                 # It is in no range now, and `reblock` stores it.
                 continue
@@ -212,7 +214,8 @@ def _leased_behind(
             members |= 1 << (offset - in_flight.first_offset)
         if len(waiters) < _CHUNK:
             break
-        start = waiters[-1][0] + b"\0"
+        last_key, _ = waiters[-1]
+        start = last_key + b"\0"
     if members:
         yield last_offset, in_flight, members
 
@@ -245,7 +248,7 @@ def pass_on(draft: Draft, cursor_id: bytes, cursor: CursorState, key_hashes: Ite
         # No message is blocked, which saves a range read for each key.
         return cursor
     for key_hash in key_hashes:
-        first = _first(draft, cursor_id, key_hash)
+        first = _lock_holder(draft, cursor_id, key_hash)
         if first is not None:
             cursor = _grant_lock(draft, cursor_id, cursor, first)
     return cursor
@@ -265,11 +268,14 @@ def _grant_lock(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int
     return replace(cursor, behind=cursor.behind - 1, waiting=cursor.waiting + 1)
 
 
-def _first(draft: Draft, cursor_id: bytes, key_hash: int) -> int | None:
+def _lock_holder(draft: Draft, cursor_id: bytes, key_hash: int) -> int | None:
     """Return the offset of the message that holds a key's lock, or None if the key is unlocked."""
     start = keys.lock_key(cursor_id, key_hash, offset=0)
     found = draft.range(start, keys.offsets_end(start), 1, Mark)
-    return keys.offset_in(found[0][0]) if found else None
+    if not found:
+        return None
+    first_key, _ = found[0]
+    return keys.offset_in(first_key)
 
 
 def key_hashes_at(draft: Draft, queue_id: bytes, first_offset: int, outstanding: int) -> Iterator[tuple[int, int]]:

@@ -70,6 +70,7 @@ class ReadBudget:
         """
         reference = entry.source.reference
         fitting = min(count, self.records)
+        # A record has `length / count` bytes. Both sides are multiplied by `count`, to avoid rounding.
         if fitting * reference.length > self.record_bytes * reference.count:
             fitting = self.record_bytes * reference.count // reference.length
             if fitting == 0 and self.is_empty:
@@ -90,8 +91,9 @@ def read_runs(
     queue = keys.queue_number_of(queue_id)
     entries = entries_at(draft, queue_id, in_flight.first_offset + bits.first(outstanding))
     entry = next(entries)
-    for start, run in bits.runs(outstanding):
-        offset, end = in_flight.first_offset + start, in_flight.first_offset + start + run
+    for start, length in bits.runs(outstanding):
+        offset = in_flight.first_offset + start
+        end = offset + length
         while offset < end:
             while entry.first_offset + entry.count <= offset:
                 entry = next(entries)
@@ -150,42 +152,46 @@ def lease(draft: Draft, command: Lease) -> Leased | Rejection:  # noqa: C901 - o
     known = provisional.position(draft, cursor_id)
     cursor = _new_cursor(draft, command, group, queue, command.queue) if known is None else known
     if cursor.offsets is not None:
-        return offsets.hand_to_leases(draft, cursor_id, cursor, queue) or lease(draft, command)
-    is_unfiltered = not group.options and cursor.filter_id == unhandled.NO_FILTER
-    cursor = cursor if is_unfiltered else unhandled.under_filter(cursor, group)
+        # The group has consumed by offsets so far. Switch it to leases, and start over.
+        rejection = offsets.hand_to_leases(draft, cursor_id, cursor, queue)
+        return rejection or lease(draft, command)
+    if group.options or cursor.filter_id != unhandled.NO_FILTER:
+        cursor = unhandled.under_filter(cursor, group)
     is_blocked = queue.split is not None and growth.is_blocked(draft, command.topic, cursor_id, queue)
     if is_blocked or cursor.clearing_from or (group.options and is_paused(group, command.topic)):
         # Nothing can be leased now. A new group still gets its position, so that it misses no message that arrives in
         # the meantime.
         draft.put(keys.cursor_key(cursor_id), cursor)
-        return Leased((), 0, cursor.ordered_by_key)
-    cursor = cursor if queue.split is None else growth.above_ancestors(draft, cursor_id, cursor, queue)
+        return Leased((), next_due_ms=0, ordered_by_key=cursor.ordered_by_key)
+    if queue.split is not None:
+        cursor = growth.above_ancestors(draft, cursor_id, cursor, queue)
     budget = ReadBudget(min(command.records_max, RECORDS_MAX), command.record_bytes_max, command.key_records_max)
-    stamp = InFlightRange(
+    token = failover.next_token(draft, cursor, queue, command.queue) if queue.ordered_by_key else cursor.lease_last + 1
+    # Each range of this lease is a copy of the template, with its own offsets.
+    template = InFlightRange(
         first_offset=0,
         outstanding=b"",
         attempt=1,
-        lease=failover.next_token(draft, cursor, queue, command.queue)
-        if queue.ordered_by_key
-        else cursor.lease_last + 1,
+        lease=token,
         due_ms=draft.stamped_ms + (command.lease_ms or on_topic(group, command.topic).lease_ms),
         consumer=command.consumer,
         refund_expired=command.refund_expired,
         no_backoff=command.no_backoff,
     )
-    cursor, again = _lease_waiting(draft, cursor_id, cursor, stamp, budget)
+    cursor, redelivered = _lease_waiting(draft, cursor_id, cursor, template, budget)
     may_skip = type(command) is FilteredLease or queue.redriven_until > cursor.next_offset
     window = window_for(draft, command, cursor_id, cursor, queue, budget.records) if may_skip else None
     if cursor.ordered_by_key:
-        cursor, fresh = _lease_new_by_key(draft, cursor_id, cursor, queue, stamp, budget, window)
+        cursor, fresh = _lease_new_by_key(draft, cursor_id, cursor, queue, template, budget, window)
     elif window is None:
-        cursor, fresh = _lease_new(draft, cursor_id, cursor, queue, stamp, budget)
+        cursor, fresh = _lease_new(draft, cursor_id, cursor, queue, template, budget)
     else:
-        cursor, fresh = _lease_window(draft, cursor_id, cursor, queue, window, stamp, budget)
-    found = again + fresh
+        cursor, fresh = _lease_window(draft, cursor_id, cursor, queue, window, template, budget)
+    found = redelivered + fresh
     if cursor.epochs:
         found = list(by_epoch(cursor.epochs, found))
-    cursor = replace(cursor, lease_last=_last_token(command, stamp.lease, found)) if found else cursor
+    if found:
+        cursor = replace(cursor, lease_last=_last_token(command, token, found))
     if cursor is not known:
         draft.put(keys.cursor_key(cursor_id), cursor)
         if queue.split is not None:
@@ -222,7 +228,7 @@ def join_group(draft: Draft, command: JoinGroup) -> Done | Rejection:
         if provisional.position(draft, cursor_id) is None:
             cursor = _new_cursor(draft, command, group, queue, number)
             draft.put(keys.cursor_key(cursor_id), cursor)
-            growth.wake_descendants(draft, cursor_id, cursor, queue, 0)
+            growth.wake_descendants(draft, cursor_id, cursor, queue, from_offset=0)
     return Done()
 
 
@@ -241,7 +247,7 @@ def _new_cursor(
 
 
 def _lease_waiting(
-    draft: Draft, cursor_id: bytes, cursor: CursorState, stamp: InFlightRange, budget: ReadBudget
+    draft: Draft, cursor_id: bytes, cursor: CursorState, template: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedRun]]:
     """Lease the waiting messages that are due, most overdue first, as far as the budget allows."""
     found: list[LeasedRun] = []
@@ -259,7 +265,7 @@ def _lease_waiting(
                 break
             budget.records = 1
         leased = replace(
-            stamp,
+            template,
             first_offset=in_flight.first_offset,
             attempt=in_flight.attempt + 1,
             suspect=in_flight.suspect,
@@ -279,9 +285,9 @@ def _lease_waiting(
         # Only a first attempt includes the later messages of its key. A redelivered message comes without them, because
         # it may be the message that crashes consumers, or be postponed again.
         is_first_attempt = in_flight.attempt == 0 and not in_flight.is_postponed
-        count = min(budget.key_records - 1, budget.records)
-        if count and cursor.behind and is_first_attempt:
-            behind = key_lock.following(draft, cursor_id, in_flight.first_offset, count)
+        followers_max = min(budget.key_records - 1, budget.records)
+        if followers_max and cursor.behind and is_first_attempt:
+            behind = key_lock.following(draft, cursor_id, in_flight.first_offset, followers_max)
             cursor, more = _lease_behind(draft, cursor_id, cursor, behind, leased, budget)
             found += more
     return cursor, found
@@ -302,11 +308,11 @@ def _lease_behind(
             if in_flight.suspect:
                 return cursor, found
             wanted = within(in_flight, first, first + count)
-            with_it = replace(leased, first_offset=in_flight.first_offset)
-            runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], with_it, wanted, budget)
+            followers = replace(leased, first_offset=in_flight.first_offset)
+            runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], followers, wanted, budget)
             if taken:
                 cut_out(draft, cursor_id, last_offset, in_flight, taken)
-                put_range(draft, cursor_id, taken, with_it)
+                put_range(draft, cursor_id, taken, followers)
                 fitting = taken.bit_count()
                 cursor = replace(cursor, behind=cursor.behind - fitting, leased=cursor.leased + fitting)
                 found += runs
@@ -325,18 +331,19 @@ def _due(draft: Draft, cursor_id: bytes) -> Iterator[int]:
             yield keys.offset_in(key)
         if len(due) < _CHUNK:
             return
-        start = due[-1][0] + b"\0"
+        last_key, _ = due[-1]
+        start = last_key + b"\0"
 
 
 def _lease_new(
-    draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, stamp: InFlightRange, budget: ReadBudget
+    draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState, template: InFlightRange, budget: ReadBudget
 ) -> tuple[CursorState, list[LeasedRun]]:
     """Lease messages that were never delivered, starting at the cursor, as far as the budget allows."""
     start = max(cursor.next_offset, queue.first_offset)
     wanted = min(queue.next_offset - start, budget.records)
     if wanted <= 0:
         return cursor, []
-    leased = replace(stamp, first_offset=start)
+    leased = replace(template, first_offset=start)
     runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, bits.full(wanted), budget)
     put_range(draft, cursor_id, taken, leased)
     count = taken.bit_count()
@@ -351,7 +358,7 @@ def _lease_window(
     cursor: CursorState,
     queue: QueueState,
     window: Window,
-    stamp: InFlightRange,
+    template: InFlightRange,
     budget: ReadBudget,
 ) -> tuple[CursorState, list[LeasedRun]]:
     """Lease the wanted messages of a window while they fit, and move the cursor to the first message that does not fit.
@@ -359,19 +366,21 @@ def _lease_window(
     Each run becomes its own range, so that no command has to read the queue entries of the offsets between them.
     """
     found: list[LeasedRun] = []
-    passed, total = window.size, 0
+    passed_count = window.size
+    leased_count = 0
     for first, count in bits.runs(window.wanted):
-        leased = replace(stamp, first_offset=window.start + first)
+        leased = replace(template, first_offset=window.start + first)
         runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, bits.full(count), budget)
         put_range(draft, cursor_id, taken, leased)
         found += runs
-        total += taken.bit_count()
+        leased_count += taken.bit_count()
         if taken.bit_count() < count:
-            passed = first + taken.bit_count()
+            passed_count = first + taken.bit_count()
             break
-    if passed:
-        cursor = replace(cursor, next_offset=window.start + passed, leased=cursor.leased + total)
+    if passed_count:
+        cursor = replace(cursor, next_offset=window.start + passed_count, leased=cursor.leased + leased_count)
         if budget.records and cursor.next_offset < queue.next_offset:
+            # The consumer has room for more, so wake the group for the next window.
             draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     return cursor, found
 
@@ -381,24 +390,36 @@ def _lease_new_by_key(
     cursor_id: bytes,
     cursor: CursorState,
     queue: QueueState,
-    stamp: InFlightRange,
+    template: InFlightRange,
     budget: ReadBudget,
     window: Window | None,
 ) -> tuple[CursorState, list[LeasedRun]]:
     """Lease new messages whose keys are unlocked, and block the other messages between them."""
     start = max(cursor.next_offset, queue.first_offset)
-    size = min(queue.next_offset - start if window is None else window.size, key_lock.SCANNED_MAX)
-    wanted = bits.full(size) if window is None else bits.full(size) & ~window.skipped
-    free, scanned = key_lock.scan(draft, cursor_id, cursor, start, wanted, budget.records, budget.key_records)
-    leased = replace(stamp, first_offset=start)
-    runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, free, budget) if free else ([], 0)
-    if taken != free:
-        # The byte budget ran out at this message, so the cursor stops here.
-        scanned = scanned[: (wanted & bits.full(bits.first(free ^ taken))).bit_count()]
+    if window is None:
+        size = min(queue.next_offset - start, key_lock.SCANNED_MAX)
+        wanted = bits.full(size)
+    else:
+        size = min(window.size, key_lock.SCANNED_MAX)
+        wanted = bits.full(size) & ~window.skipped
+    leasable, scanned = key_lock.scan(draft, cursor_id, cursor, start, wanted, budget.records, budget.key_records)
+    leased = replace(template, first_offset=start)
+    runs: list[LeasedRun] = []
+    taken = 0
+    if leasable:
+        runs, taken = read_runs(draft, cursor.topic, cursor_id[keys.QUEUE_ID], leased, leasable, budget)
+    if taken != leasable:
+        # The byte budget ran out, so the cursor stops at the first message that did not fit.
+        first_left_out = bits.first(leasable ^ taken)
+        wanted_before = wanted & bits.full(first_left_out)
+        scanned = scanned[: wanted_before.bit_count()]
     cursor = key_lock.queue_up(draft, cursor_id, cursor, scanned, leased, wanted, taken)
     if window is not None and size and len(scanned) == wanted.bit_count():
+        # Also pass the skipped messages at the end of the window.
         cursor = replace(cursor, next_offset=start + size)
-    if cursor.next_offset > start and budget.records and taken == free and cursor.next_offset < queue.next_offset:
+    has_room = budget.records and taken == leasable
+    if has_room and start < cursor.next_offset < queue.next_offset:
+        # The scan has reached its own limit, so wake the group to continue it.
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     multi_per_key = cursor.multi_per_key or budget.key_records > 1
     return replace(cursor, leased=cursor.leased + taken.bit_count(), multi_per_key=multi_per_key), runs
@@ -410,4 +431,7 @@ def next_due_ms(draft: Draft, cursor_id: bytes, cursor: CursorState) -> int:
         return 0
     start = keys.waiting_key(cursor_id, due_ms=0, last_offset=0)
     waiting = draft.range(start, keys.end_of(keys.WAITING + cursor_id), 1, Mark)
-    return keys.waiting_due_ms(waiting[0][0]) if waiting else 0
+    if not waiting:
+        return 0
+    first_key, _ = waiting[0]
+    return keys.waiting_due_ms(first_key)

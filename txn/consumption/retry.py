@@ -88,9 +88,11 @@ def _reblock(
     draft: Draft, cursor_id: bytes, cursor: CursorState, in_flight: InFlightRange, outstanding: int
 ) -> tuple[CursorState, int, list[tuple[InFlightRange, int]]]:
     """Block failed messages behind their keys' lock holders. Return the holders' bits and the ranges they form."""
-    cursor, firsts = key_lock.reblock(draft, cursor_id, cursor, in_flight, outstanding)
+    cursor, holders = key_lock.reblock(draft, cursor_id, cursor, in_flight, outstanding)
+    if holders == outstanding:
+        return cursor, holders, [(in_flight, holders)]
     # The blocked messages lie between the lock holders, and ranges must not overlap.
-    return cursor, firsts, [(in_flight, firsts)] if firsts == outstanding else list(in_runs(in_flight, firsts))
+    return cursor, holders, list(in_runs(in_flight, holders))
 
 
 def store_dead_letters(draft: Draft, cursor_id: bytes, in_flight: InFlightRange, outstanding: int, reason: str) -> None:
@@ -101,11 +103,11 @@ def store_dead_letters(draft: Draft, cursor_id: bytes, in_flight: InFlightRange,
             break
         low = max(entry.first_offset - first_offset, 0)
         high = entry.first_offset + entry.count - first_offset
-        here = outstanding & (bits.full(high) >> low << low)
-        if here == 0:
+        in_entry = outstanding & bits.full(high) & ~bits.full(low)
+        if in_entry == 0:
             continue
-        dead_first, dead_last, here = span(first_offset, here)
+        dead_first, dead_last, in_entry = span(first_offset, in_entry)
         kept = replace(entry, key_hashes=b"") if entry.key_hashes else entry
-        dead = DeadState(dead_first, bits.pack(here), in_flight.attempt, reason, draft.stamped_ms, kept)
+        dead = DeadState(dead_first, bits.pack(in_entry), in_flight.attempt, reason, draft.stamped_ms, kept)
         usage.put(draft, keys.dead_key(cursor_id, dead_last), None, dead)
         draft.need_body(entry.source.reference.index)

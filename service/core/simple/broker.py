@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial
 from random import Random
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -51,9 +52,19 @@ EXTEND_MS_DEFAULT = 30_000
 POLL_WAIT_MS_MIN = 250
 """The shards' leaders must learn of a poll before they can send it the checks that are due."""
 LOST_NAMED_MAX = 64
+"""The most receipts that a LEASE_LOST error lists."""
 
 _Settle = Callable[[str, Ranges], Awaitable[list[bool]]]
 """Settles ranges of a consumer group, and returns for each whether its lease was still held."""
+
+
+class _AckKey(NamedTuple):
+    """What the acknowledgements that share a command have in common."""
+
+    principal: Principal
+    group: str
+    topic: str
+    queue: int
 
 
 class SimpleBroker:
@@ -162,13 +173,16 @@ class SimpleBroker:
         `producer` is any name that the client keeps for life. Checks go to that name's `reserved_checks` first. The
         group is the topic's by default, and `queue` is as in `send_to_queue`.
         """
-        owner = group or reserved_group(message.topic), producer
+        group = group or reserved_group(message.topic)
         with hints():
-            return await self._producer.prepare_reserved(principal, *owner, message, request_id, check_after_ms, queue)
+            return await self._producer.prepare_reserved(
+                principal, group, producer, message, request_id, check_after_ms, queue
+            )
 
     def group_of_transaction(self, transaction_id: str) -> str:
         """Return the producer group that a transaction id names."""
-        return self._tokens.transaction(transaction_id)[0]
+        group, _ = self._tokens.transaction(transaction_id)
+        return group
 
     async def commit(self, principal: Principal, transaction_id: str, *, in_batch: bool = False) -> None:
         """Make a transaction's messages visible. A repeat succeeds."""
@@ -194,7 +208,8 @@ class SimpleBroker:
         self, principal: Principal, group: str, producer: str
     ) -> AbstractAsyncContextManager[CheckStream]:
         """Like `checks`, for a reserved group. `producer` is as in `prepare_reserved`."""
-        instance, client = instance_of_producer(producer), clipped(producer, CLIENT_BYTES_MAX)
+        instance = instance_of_producer(producer)
+        client = clipped(producer, CLIENT_BYTES_MAX)
         return self._checks(principal, SessionOptions(group, instance, client=client, is_reserved=True))
 
     async def poll_checks(
@@ -312,9 +327,15 @@ class SimpleBroker:
     ) -> Read:
         """Return up to `max_messages` (default 1) after a cursor, as a broadcast consumer. Nothing is leased."""
         check_range(max_messages, 1, MESSAGES_MAX, "max_messages", zero=True)
-        limits = (max_messages or 1, RECEIVE_BYTES_MAX, wait_ms)
         options = ReadOptions(
-            topic, cursor.strip(), start_at_earliest, filter_of(tags, where), *limits, start_at_time_ms
+            topic,
+            cursor.strip(),
+            start_at_earliest,
+            filter_of(tags, where),
+            records_max=max_messages or 1,
+            record_bytes_max=RECEIVE_BYTES_MAX,
+            wait_ms=wait_ms,
+            start_at_ms=start_at_time_ms,
         )
         if not decompress:
             return await self._read(principal, options)
@@ -354,11 +375,11 @@ class SimpleBroker:
         # An invalid range would fail the whole command.
         check_ranges(ranges)
         (leased,) = ranges
-        held, position = await self._acks.submit((principal, group, leased.topic, leased.queue), leased)
+        held, position = await self._acks.submit(_AckKey(principal, group, leased.topic, leased.queue), leased)
         return [held[position]]
 
-    async def _ack_shared(self, key: tuple[Principal, str, str, int], ranges: list[LeasedRange]) -> list[bool]:
-        return await self._forwarding.acknowledge(key[0], key[1], tuple(ranges))
+    async def _ack_shared(self, key: _AckKey, ranges: list[LeasedRange]) -> list[bool]:
+        return await self._forwarding.acknowledge(key.principal, key.group, tuple(ranges))
 
     def names_in_receipt(self, receipt: str) -> tuple[str, str]:
         """Return the consumer group and the topic that a receipt names."""
@@ -377,7 +398,8 @@ class SimpleBroker:
         """Give back the messages of one `receive` that reached no client. If that fails, their leases expire."""
         leases = [self._tokens.lease(each.receipt, "receipt") for each in messages]
         if leases:
-            self._forwarding.release_ranges_soon(principal, leases[0][0], [leased for _, leased in leases])
+            group, _ = leases[0]
+            self._forwarding.release_ranges_soon(principal, group, [leased for _, leased in leases])
 
     async def nack(
         self,
@@ -409,6 +431,7 @@ class SimpleBroker:
     async def _settle(self, receipts: Sequence[str], settle: _Settle) -> None:
         """Apply `settle` to each consumer group's messages. A receipt that is repeated counts once."""
         check_items(len(receipts), 1, MESSAGES_MAX, "receipts")
+        # For each group, its messages with their positions in `receipts`.
         by_group: dict[str, dict[LeasedRange, int]] = {}
         for number, receipt in enumerate(receipts):
             group, leased = self._tokens.lease(receipt, f"receipts[{number}]")

@@ -16,7 +16,7 @@ from tallymq.proto.broker_logic.model import Check
 from tallymq.proto.broker_logic.validation import WAIT_MS_MAX, check_range
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.simple.model import MESSAGES_MAX, TransactionCheck
-from tallymq.service.core.simple.transactions import CHECK_BYTES_MAX, Sized, TransactionReader
+from tallymq.service.core.simple.transactions import CHECK_BYTES_MAX, SizedCheck, TransactionReader
 from tallymq.service.core.tasks import Tasks
 from tallymq.service.core.transactions.halves import Half
 from tallymq.service.core.transactions.sessions import Session
@@ -24,8 +24,9 @@ from tallymq.service.observability.metrics import Metrics
 
 ANSWER_WAIT_S = 2.0
 """How long a check that the client has taken keeps its slot. It ends before the next check can be due."""
-WATCH_S_MIN, WATCH_S_MAX = 0.01, 0.25
-"""The pause between looks at the taken checks. It doubles while none of them is decided."""
+WATCH_S_MIN = 0.01
+WATCH_S_MAX = 0.25
+"""The pause between polls of the taken checks. It doubles while none of them is decided."""
 PREFETCH_BYTES_MAX = 32 << 10
 """Checks are read concurrently as they arrive, up to this size. Larger ones are read when the client takes them."""
 CHECK_OVERHEAD_BYTES = 1_024
@@ -42,11 +43,11 @@ class CheckStream:
         self._answers = metrics.checks_answered
         self._arrived: deque[tuple[Check, asyncio.Task[list[Half | None]]]] = deque()
         """Checks that the client has not taken completely, each with its read. Each holds a slot of the session."""
-        self._ready: deque[Sized] = deque()
+        self._ready: deque[SizedCheck] = deque()
         """The transactions of the first check in `_arrived` that the client has not taken."""
         self._taken: dict[int, tuple[Check, float]] = {}
         """Checks by number, each with the loop time at which it is dismissed."""
-        self._has_news = asyncio.Event()
+        self._wakeup = asyncio.Event()
         self._has_taken = asyncio.Event()
         self._tasks = Tasks(self._failed)
         self._error: BaseException | None = None
@@ -81,7 +82,7 @@ class CheckStream:
         bytes_left = CHECK_BYTES_MAX
         while len(found) < max_checks:
             if self._ready:
-                bytes_left -= self._ready[0][1] + CHECK_OVERHEAD_BYTES
+                bytes_left -= self._ready[0].size_bytes + CHECK_OVERHEAD_BYTES
                 if found and bytes_left < 0:
                     break
                 found.append(self._take_ready())
@@ -100,7 +101,8 @@ class CheckStream:
     def dismiss_taken(self) -> None:
         """Before the session closes: leave the taken checks to their backoff. The others are repeated soon."""
         while self._taken:
-            self._session.dismiss(self._taken.popitem()[0])
+            number, _ = self._taken.popitem()
+            self._session.dismiss(number)
 
     def _take_ready(self) -> TransactionCheck:
         transaction, _ = self._ready.popleft()
@@ -111,27 +113,27 @@ class CheckStream:
         return transaction
 
     async def _wait(self, until: float | None) -> bool:
-        """Wait for news, and return whether it came in time. Raises Refused if the stream has ended."""
+        """Wait for a wakeup, and return whether it came in time. Raises Refused if the stream has ended."""
         self._draining.check()
         if self._error is not None:
             raise self._error
-        self._has_news.clear()
+        self._wakeup.clear()
         with suppress(TimeoutError):
             async with asyncio.timeout_at(until):
-                await self._has_news.wait()
-        return self._has_news.is_set()
+                await self._wakeup.wait()
+        return self._wakeup.is_set()
 
     async def _arrive(self, check: Check) -> None:
         self._arrived.append((check, self._tasks.start(self._reader.read(check, PREFETCH_BYTES_MAX))))
-        self._has_news.set()
+        self._wakeup.set()
 
     async def _wake_on_drain(self) -> None:
         await self._draining.begun.wait()
-        self._has_news.set()
+        self._wakeup.set()
 
     def _failed(self, error: BaseException) -> None:
         self._error = error
-        self._has_news.set()
+        self._wakeup.set()
 
     async def _watch(self) -> None:
         pause_s = WATCH_S_MIN
@@ -144,13 +146,16 @@ class CheckStream:
             by_shard = defaultdict[int, list[tuple[Check, float]]](list)
             for check, until in self._taken.values():
                 by_shard[check.shard].append((check, until))
-            answered = await asyncio.gather(*(self._look(*each) for each in by_shard.items()))
+            answered = await asyncio.gather(
+                *(self._dismiss_finished(shard, taken) for shard, taken in by_shard.items())
+            )
             pause_s = WATCH_S_MIN if any(answered) else min(2 * pause_s, WATCH_S_MAX)
 
-    async def _look(self, shard: int, taken: list[tuple[Check, float]]) -> bool:
+    async def _dismiss_finished(self, shard: int, taken: list[tuple[Check, float]]) -> bool:
         """Dismiss the decided and the overdue checks of a shard. Return whether any was decided."""
         halves = await self._reader.halves(shard, [(check.index, check.batch) for check, _ in taken])
-        now, is_any_decided = asyncio.get_running_loop().time(), False
+        now = asyncio.get_running_loop().time()
+        is_any_decided = False
         for (check, until), half in zip(taken, halves, strict=True):
             if half is not None and not check.in_doubt & ~(half.committed | half.rolled_back):
                 self._answers.labels("commit").inc((half.committed & check.in_doubt).bit_count())

@@ -58,8 +58,10 @@ class Coalescer(Generic[_Key, _Item, _Result]):
             else:
                 timer = loop.call_later(LINGER_S, self._start, key)
             batch = self._waiting[key] = _Batch(timer)
-        result, left_s = loop.create_future(), time_left_s()
-        batch.calls[result] = item, loop.time() + (RETRYING_S_DEFAULT if left_s is None else left_s)
+        result = loop.create_future()
+        left_s = time_left_s()
+        until = loop.time() + (RETRYING_S_DEFAULT if left_s is None else left_s)
+        batch.calls[result] = (item, until)
         if len(batch.calls) == BATCH_CALLS_MAX:
             self._start(key)
         try:
@@ -87,7 +89,7 @@ class Coalescer(Generic[_Key, _Item, _Result]):
             del self._in_flight[key]
 
     async def _serve(self, key: _Key, batch: _Batch[_Item, _Result]) -> None:
-        """Run a batch for as long as its most patient caller waits."""
+        """Run a batch until the latest deadline of its callers."""
         calls = dict(batch.calls)
         left_s = max([until for _, until in calls.values()], default=0.0) - asyncio.get_running_loop().time()
         try:

@@ -15,6 +15,8 @@ from tallymq.proto.broker_logic.batches import RECORD_BYTES_MAX
 from tallymq.service.core.simple.model import Received, StoredMessage
 
 _COMPRESSIONS = {name: number for number, name in NAMES.items()}
+_TEXT_OVERHEAD_BYTES = 4
+"""The field tag and the length that precede a text on the wire."""
 
 
 def decompressed(stored: StoredMessage) -> bytes | None:
@@ -37,12 +39,14 @@ def count_fitting(messages: Sequence[Received], bytes_max: int) -> int:
     """Return how many of the first messages fit `bytes_max` after `with_plain_body`. The very first always fits."""
     if not any(each.compression for each in messages):
         return len(messages)
-    return max(sum([total <= bytes_max for total in accumulate(map(_size_in_reply, messages))]), 1)
+    running_totals = accumulate(map(_size_in_reply, messages))
+    fitting = [total for total in running_totals if total <= bytes_max]
+    return max(len(fitting), 1)
 
 
 def _size_in_reply(message: Received) -> int:
     plain_bytes = message.extras.plain_bytes
     is_expanded = message.compression and plain_bytes <= RECORD_BYTES_MAX
     texts = (message.key, message.tag, *message.headers, *message.headers.values())
-    # Each text also has a tag and a length on the wire.
-    return max(len(message.body), plain_bytes if is_expanded else 0) + sum([len(text.encode()) + 4 for text in texts])
+    body_bytes = max(len(message.body), plain_bytes if is_expanded else 0)
+    return body_bytes + sum([len(text.encode()) + _TEXT_OVERHEAD_BYTES for text in texts])

@@ -24,12 +24,15 @@ from tallymq.service.core.tasks import Tasks
 POLL_S = 0.5
 SHARD_S = 0.25
 """How long a shard without a leader holds up the others."""
+_DELETE = 0
+"""The `lease_ms` for which `settle_dead_letter` deletes the dead letter."""
+_SHORTEST_LEASE_MS = 1
 
 log = structlog.get_logger("tallymq.service.core.simple.dead_letters")
 
 
 class DeadLetters:
-    """Its receipts are meant for its own methods only. All of them raise Refused."""
+    """Leases and deletes dead letters. Their receipts work only with these methods, which raise Refused."""
 
     def __init__(self, forwarding: ForwardingBroker, tokens: Tokens, random: Random) -> None:
         self._forwarding = forwarding
@@ -55,11 +58,11 @@ class DeadLetters:
 
     async def delete(self, principal: Principal, receipt: str) -> None:
         """Delete a dead letter. A repeat succeeds."""
-        await self._settle(principal, receipt, 0)
+        await self._settle(principal, receipt, lease_ms=_DELETE)
 
     async def extend(self, principal: Principal, receipt: str, lease_ms: int) -> None:
         """Let a dead letter's lease run for `lease_ms` from now."""
-        await self._settle(principal, receipt, max(lease_ms, 1))
+        await self._settle(principal, receipt, max(lease_ms, _SHORTEST_LEASE_MS))
 
     def release_soon(self, principal: Principal, letters: Sequence[Received]) -> None:
         """Give back dead letters that reached no client. If that fails, their leases expire."""
@@ -69,7 +72,7 @@ class DeadLetters:
     async def _release(self, principal: Principal, receipts: list[str]) -> None:
         with suppress(Refused), deadline(None):
             for receipt in receipts:
-                await self.extend(principal, receipt, 1)
+                await self.extend(principal, receipt, _SHORTEST_LEASE_MS)
 
     async def _lease(self, principal: Principal, group: str, shard: int, count: int, lease_ms: int) -> list[Delivered]:
         try:

@@ -27,4 +27,5 @@ class Deadlines:
         if refused.time_ms:
             if len(self._ahead_ms) >= TOPICS_MAX:
                 self._ahead_ms.clear()
-            self._ahead_ms |= dict.fromkeys(topics, refused.time_ms - self._forwarding.directory.clock_ms())
+            ahead_ms = refused.time_ms - self._forwarding.directory.clock_ms()
+            self._ahead_ms |= dict.fromkeys(topics, ahead_ms)

@@ -19,8 +19,14 @@ HINTS = {
 }
 _MISPLACED = frozenset(
     {
-        *(Error.UNKNOWN_QUEUE, Error.QUEUE_COUNT_CHANGED, Error.QUEUES_ADDED, Error.SEVERAL_SHARDS),
-        *(Error.TOPIC_ORDER_CHANGED, Error.FENCED, Error.DEADLINE_PASSED, Error.DEADLINE_TOO_FAR),
+        Error.UNKNOWN_QUEUE,
+        Error.QUEUE_COUNT_CHANGED,
+        Error.QUEUES_ADDED,
+        Error.SEVERAL_SHARDS,
+        Error.TOPIC_ORDER_CHANGED,
+        Error.FENCED,
+        Error.DEADLINE_PASSED,
+        Error.DEADLINE_TOO_FAR,
     }
 )
 """Errors about how the service, not the caller, has put messages into frames."""
@@ -38,7 +44,7 @@ def hints() -> Iterator[None]:
 
 
 def without_frames(error: Refused) -> Refused:
-    """Return the error of a send or prepare. Its repeat gets new frames, so it may succeed where these failed."""
+    """Make an error about the frames of a send or prepare retryable, because a retry gets new frames."""
     if error.name not in _MISPLACED:
         return error
     return error.amended(retryable=True, hint="A topic changed during the call, or a shard was slow. Retry.")

@@ -16,7 +16,9 @@ from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.simple.model import Message
 from tallymq.txn.model.answers import TopicInfo
 
-_TEXT = re.compile(r"([^:]{1,255}):([0-9]{1,20}):([0-9]{1,4})((?::[0-9]{1,4}){0,1024})")
+_TEXT = re.compile(
+    r"(?P<topic>[^:]{1,255}):(?P<id>[0-9]{1,20}):(?P<queues>[0-9]{1,4})(?P<avoided>(?::[0-9]{1,4}){0,1024})"
+)
 """The fields of a layout in order, as in `clicks:17:12:3:5`. Servers of all later versions must place it alike."""
 
 
@@ -64,10 +66,10 @@ def layouts_of(messages: Sequence[Message]) -> list[Layout]:
 
 def _decode(topic: str, text: str) -> Layout:
     match = _TEXT.fullmatch(text)
-    if match is None or match[1] != topic:
+    if match is None or match["topic"] != topic:
         raise Refused(Error.MALFORMED_REQUEST, f"layout is not one that GetLayout has returned for {topic}")
-    avoided = frozenset(map(int, match[4].split(":")[1:]))
-    return Layout(topic, topic_id=int(match[2]), queue_count=int(match[3]), avoided=avoided)
+    avoided = frozenset(map(int, match["avoided"].split(":")[1:]))
+    return Layout(topic, topic_id=int(match["id"]), queue_count=int(match["queues"]), avoided=avoided)
 
 
 def layouts_in_force(layouts: Sequence[Layout], topics: Mapping[str, TopicInfo]) -> dict[str, Layout]:

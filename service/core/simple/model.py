@@ -111,7 +111,7 @@ class Received(StoredMessage, frozen=True):
     """The cluster that a mirror copied it from; empty if it was published here."""
     priority: int = 0
     first_copy_time_ms: int = 0
-    """Not 0 if its sender ran again for a repair: the earliest time of a first copy."""
+    """Not 0 if a handler published it again in a repair: the earliest time at which the original can have been sent."""
     suspect: bool = False
     """Whether an earlier lease ran out and was refunded, so that the message may be what kills its consumers."""
     cause: str = ""

@@ -53,18 +53,19 @@ def place(
     by_shard: dict[int, dict[tuple[str, int], list[int]]] = {}
     for index, queue in enumerate(queues):
         topic = topics[messages[index].topic]
-        by_shard.setdefault(topic.queue_shards[queue], {}).setdefault((topic.name, queue), []).append(index)
+        by_queue = by_shard.setdefault(topic.queue_shards[queue], {})
+        by_queue.setdefault((topic.name, queue), []).append(index)
     parts = []
     for shard, by_queue in by_shard.items():
         for count, ((name, queue), indexes) in enumerate(by_queue.items()):
             if count % BATCHES_MAX == 0:
-                parts.append(Part(shard, count // BATCHES_MAX, [], []))
-            own = [records[index] for index in indexes]
+                parts.append(Part(shard, number=count // BATCHES_MAX, batches=[], messages=[]))
+            batch_records = [records[index] for index in indexes]
             times_ms = [messages[index].delivery_time_ms for index in indexes]
-            encoded = frames_pb2.RawRecordBatch(records=own).SerializeToString()
+            encoded = frames_pb2.RawRecordBatch(records=batch_records).SerializeToString()
             queue_count = len(topics[name].queue_shards)
             batch = EncodedBatch(
-                name, encoded, list(map(len, own)), queue, queue_count, times_ms if any(times_ms) else ()
+                name, encoded, list(map(len, batch_records)), queue, queue_count, times_ms if any(times_ms) else ()
             )
             parts[-1].batches.append(batch)
             parts[-1].messages.extend(indexes)
@@ -97,12 +98,17 @@ def place_repeatably(
         for position, batch in enumerate(part.batches):
             keys = {messages[next(indexes)].key for _ in batch.record_lengths}
             shards = topics[batch.topic].queue_shards
+            # The batch's queue and its counterparts among the added ones: from 2 queues to 6, queue 1 has 1, 3 and 5.
             related = range(batch.queue, len(shards), batch.queue_count)
-            if len(related) > 1:
-                keyless = related[(spread >> 32) % len(related)]
-                queue, *others = {queue_of_key(key, len(shards)) if key else keyless for key in keys}
-                if not others and queue in related and shards[queue] == part.shard:
-                    part.batches[position] = replace(batch, queue=queue, queue_count=len(shards))
+            if len(related) <= 1:
+                continue
+            keyless_queue = related[(spread >> 32) % len(related)]
+            destinations = {queue_of_key(key, len(shards)) if key else keyless_queue for key in keys}
+            if len(destinations) > 1:
+                continue
+            (queue,) = destinations
+            if queue in related and shards[queue] == part.shard:
+                part.batches[position] = replace(batch, queue=queue, queue_count=len(shards))
     return parts
 
 
@@ -137,15 +143,17 @@ def _keyless_queues(
     topics: Sequence[TopicInfo], used: set[int], spread: int, avoided: frozenset[int]
 ) -> dict[str, int]:
     """Choose a queue per topic. A topic that has none on the `used` shards adds the shard that most topics share."""
-    shared = Counter(shard for topic in topics for shard in set(topic.queue_shards))
+    topic_counts = Counter(shard for topic in topics for shard in set(topic.queue_shards))
     chosen = {}
     for topic in topics:
         shards = topic.queue_shards
-        usable = {*shards} - avoided or {*shards}
+        usable = (set(shards) - avoided) or set(shards)
         candidates = [queue for queue, shard in enumerate(shards) if shard in usable and shard in used]
         if not candidates:
-            most = max([shared[shard] for shard in usable])
-            candidates = [queue for queue, shard in enumerate(shards) if shard in usable and shared[shard] == most]
+            most = max([topic_counts[shard] for shard in usable])
+            candidates = [
+                queue for queue, shard in enumerate(shards) if shard in usable and topic_counts[shard] == most
+            ]
         # Hashed with the name, so that the choice of a shard does not determine the choice within it.
         chosen[topic.name] = candidates[choice_of(topic.name, spread) % len(candidates)]
         used.add(shards[chosen[topic.name]])

@@ -44,6 +44,7 @@ INQUIRY_AFTER_MS = 2_000
 then, and hold back ordered keys until then. A slower coordinator is fenced, so the time doubles with each attempt."""
 SHARED_RECORD_BYTES_MAX = 16 << 10
 """Small enough that a full batch of calls fits one frame."""
+_INSTANCE_MAX = (1 << 64) - 1
 
 _Result = TypeVar("_Result")
 
@@ -55,8 +56,8 @@ class _Target(NamedTuple):
     topic: str
     queue: int
     queue_count: int
-    group: str
-    check_after_ms: int
+    group: str = ""
+    check_after_ms: int = 0
     producer: str = ""
     """The name of the producer, in a reserved group."""
 
@@ -92,19 +93,20 @@ class Producer:
             batch = _shareable(parts, request)
             if batch is None:
                 return await self._publish(principal, parts, request)
-            target = _Target(principal, batch.topic, batch.queue, batch.queue_count, "", 0)
+            target = _Target(principal, batch.topic, batch.queue, batch.queue_count)
             accepted, position = await self._sends.submit(target, batch)
             return Sent([message_id(accepted.identity.instance, accepted.identity.sequence, position)], duplicate=False)
 
-        return await self._store(principal, "", messages, request_id, store)
+        return await self._store(principal, group="", messages=messages, request_id=request_id, store=store)
 
     async def send_to_queue(self, principal: Principal, messages: Sequence[Message], queue: int) -> tuple[int, int]:
         """Publish messages of one topic, and return the queue and offset of the first. Raises Refused."""
 
         async def store(parts: list[Part], _request: Request | None, _attempt: int) -> tuple[int, int]:
-            batch, position = parts[0].batches[0], 0
-            if _shareable(parts, None) is not None:
-                target = _Target(principal, batch.topic, batch.queue, batch.queue_count, "", 0)
+            batch = parts[0].batches[0]
+            position = 0
+            if _shareable(parts, request=None) is not None:
+                target = _Target(principal, batch.topic, batch.queue, batch.queue_count)
                 accepted, position = await self._sends.submit(target, batch)
             elif len(parts) == 1:
                 frame = Frame(parts[0].batches, identity=self._deadlines.new_identity(batch.topic))
@@ -114,7 +116,7 @@ class Producer:
                 return batch.queue, 0
             return accepted.batches[0].queue, accepted.batches[0].first_offset + position
 
-        return await self._store(principal, "", messages, "", store, queue)
+        return await self._store(principal, group="", messages=messages, request_id="", store=store, queue=queue)
 
     async def prepare(
         self,
@@ -129,23 +131,21 @@ class Producer:
         """Prepare the messages as one transaction. Raises Refused."""
 
         async def store(parts: list[Part], request: Request | None, attempt: int) -> Prepared:
-            alone = partial(
-                self._prepare, principal, group, parts, request, check_after_ms, INQUIRY_AFTER_MS << attempt
-            )
+            inquiry_after_ms = INQUIRY_AFTER_MS * 2**attempt
+            alone = partial(self._prepare, principal, group, parts, request, check_after_ms, inquiry_after_ms)
             if request is not None and len(messages) == 1:
                 (only,) = parts[0].batches
                 key = FrameKey(principal, group, check_after_ms, parts[0].shard, only.topic, only.queue_count)
-                may_share = in_batch and _shareable(parts, None) is not None
+                may_share = in_batch and _shareable(parts, request=None) is not None
                 return await self._prepare_single(key, Single(only, request), alone, may_share=may_share)
             batch = _shareable(parts, request)
             if batch is None:
                 return await alone()
             target = _Target(principal, batch.topic, batch.queue, batch.queue_count, group, check_after_ms)
             accepted, position = await self._prepares.submit(target, batch)
-            own = message_id(accepted.identity.instance, accepted.identity.sequence, position)
-            return Prepared(
-                self._tokens.transaction_id(group, _handle(accepted, position)), own, [own], duplicate=False
-            )
+            identifier = message_id(accepted.identity.instance, accepted.identity.sequence, position)
+            transaction_id = self._tokens.transaction_id(group, _handle(accepted, position))
+            return Prepared(transaction_id, id=identifier, message_ids=[identifier], duplicate=False)
 
         return await self._store(principal, group, messages, request_id, store)
 
@@ -164,7 +164,9 @@ class Producer:
 
     async def send_one(self, principal: Principal, message: Message, request_id: str) -> str:
         """Publish a message once, and return its id. Raises Refused."""
-        accepted, record = await self._store_one(principal, message, request_id, "", "", 0)
+        accepted, record = await self._store_one(
+            principal, message, request_id, group="", producer="", check_after_ms=0
+        )
         return message_id(accepted.identity.instance, accepted.identity.sequence, record)
 
     async def prepare_reserved(
@@ -198,20 +200,26 @@ class Producer:
             assert request is not None
             (batch,) = parts[0].batches
             target = _Target(principal, batch.topic, batch.queue, batch.queue_count, group, check_after_ms, producer)
-            accepted, position = None, 0
-            if _shareable(parts, None) is not None:
+            if _shareable(parts, request=None) is not None:
                 accepted, position = await self._requests.submit(target, (batch, request))
-            if accepted is None:
-                accepted, position = await self._store_requests(target, [(batch, request)]), 0
-            assert accepted is not None
-            return accepted, accepted.first_record + position
+                if accepted is not None:
+                    return accepted, accepted.first_record + position
+            accepted = await self._store_requests(target, [(batch, request)])
+            assert accepted is not None, "a single call is stored or refused"
+            return accepted, accepted.first_record
 
         return await self._store(principal, group, [message], request_id, store, queue)
 
     async def _store_requests(self, target: _Target, calls: list[tuple[EncodedBatch, Request]]) -> Accepted[Any] | None:
-        """Return None if there are several and one is a retry. Nothing is stored then, and each must be sent alone."""
-        batches = [joined([batch for batch, _ in calls])] if len(calls) > 1 else [calls[0][0]]
-        requests, identity = [request for _, request in calls], self._deadlines.new_identity(target.topic)
+        """Store the calls in one frame, each under its own request id.
+
+        Return None if there are several and one is a retry. Nothing is stored then, and each must be sent alone.
+        """
+        batches = [batch for batch, _ in calls]
+        if len(batches) > 1:
+            batches = [joined(batches)]
+        requests = [request for _, request in calls]
+        identity = self._deadlines.new_identity(target.topic)
         try:
             if not target.group:
                 frame = Frame(batches, identity=identity, record_requests=requests)
@@ -267,7 +275,8 @@ class Producer:
         queue: int | None = None,
     ) -> _Result:
         """Validate and place the messages, then `store` them. `group` is empty for a send."""
-        now_ms, is_long = self._forwarding.directory.clock_ms(), len(messages) > MESSAGES_MAX
+        now_ms = self._forwarding.directory.clock_ms()
+        is_long = len(messages) > MESSAGES_MAX
         records = await encode_many_records(messages, now_ms) if is_long else encode_records(messages, now_ms)
         request = _request(request_id, group, messages, records) if request_id else None
         # Independent of the content, so that a request id that is reused for the same topic meets its first use.
@@ -308,7 +317,8 @@ class Producer:
 
     def _favoured_queue(self, messages: Sequence[Message], topics: Mapping[str, TopicInfo]) -> int | None:
         """Return the queue for a call with one topic and no keys, if the cluster is large enough to favour one."""
-        directory, topic = self._forwarding.directory, topics[messages[0].topic]
+        directory = self._forwarding.directory
+        topic = topics[messages[0].topic]
         if len(topics) > 1 or not may_favour(topic) or any(message.key for message in messages):
             return None
         if len(directory.connected_nodes()) <= FAVOUR_ABOVE_NODES:
@@ -321,7 +331,7 @@ class Producer:
             Frame(
                 part.batches,
                 identity=self._deadlines.new_identity(part.batches[0].topic),
-                request=_of_part(request, part),
+                request=_request_of_part(request, part),
             )
             for part in parts
         ]
@@ -334,7 +344,10 @@ class Producer:
                 errors.append(result)
             else:
                 identities.append(result.identity)
-                stored += len(part.messages) if result.identity == frame.identity else 0
+                # A duplicate comes back with the identity of the frame that first stored it.
+                if result.identity == frame.identity:
+                    stored += len(part.messages)
+        # Only the first error is reported. It must not claim that nothing happened if another frame may be stored.
         if errors and (stored or (errors[0].row.definite and not all(error.row.definite for error in errors))):
             count = sum([len(part.messages) for part in parts])
             raise not_definite(errors[0], f"at least {stored} of {count} messages were stored")
@@ -356,7 +369,9 @@ class Producer:
         identity = self._deadlines.new_identity(first.batches[0].topic)
         named = Coordinator(first.shard, identity.instance, identity.sequence, identity.deadline_ms)
         frames = [
-            HalfFrame(part.batches, group, _nth(identity, nth), check_after_ms=inquiry_after_ms, coordinator=named)
+            HalfFrame(
+                part.batches, group, _nth_identity(identity, nth), check_after_ms=inquiry_after_ms, coordinator=named
+            )
             for nth, part in enumerate(others, 1)
         ]
         participants: list[Participant] = []
@@ -374,7 +389,7 @@ class Producer:
             if accepted.identity == identity:
                 await self._forwarding.decide(principal, group, [_handle(accepted)], commit=False)
             raise Refused(Error.QUEUE_COUNT_CHANGED, "a topic of the transaction was recreated")
-        ids = _message_ids(parts, [_nth(accepted.identity, nth) for nth in range(len(parts))])
+        ids = _message_ids(parts, [_nth_identity(accepted.identity, nth) for nth in range(len(parts))])
         transaction_id = self._tokens.transaction_id(group, _handle(accepted))
         return Prepared(transaction_id, ids[0], ids, duplicate=accepted.identity != identity)
 
@@ -398,24 +413,27 @@ def _request(request_id: str, group: str, messages: Sequence[Message], records: 
     return request_of(request_id, fingerprint(group, content))
 
 
-def _of_part(request: Request | None, part: Part) -> Request | None:
+def _request_of_part(request: Request | None, part: Part) -> Request | None:
     """Give each further frame on a shard a request id of its own. No caller's id contains a zero byte."""
     if request is None or part.number == 0:
         return request
     return Request(f"{request.id}\0{part.number}", request.fingerprint, request.window_ms)
 
 
-def _nth(identity: Identity, nth: int) -> Identity:
+def _nth_identity(identity: Identity, nth: int) -> Identity:
     """Return the identity of a transaction's nth frame, given that of its coordinator, which is frame 0.
 
     It is derived so that a retry, which learns only the coordinator's identity, can return all message ids. Instances
     are random, so their neighbours are as unique as they are.
     """
-    return Identity((identity.instance - 1 + nth) % ((1 << 64) - 1) + 1, identity.sequence, identity.deadline_ms)
+    # Wrap around to 1, because instance 0 means that a frame has no identity.
+    instance = (identity.instance - 1 + nth) % _INSTANCE_MAX + 1
+    return Identity(instance, identity.sequence, identity.deadline_ms)
 
 
 def _handle(accepted: Accepted[HalfBatchStored], record: int = 0) -> Handle:
-    half, identity = accepted.batches[0], accepted.identity
+    half = accepted.batches[0]
+    identity = accepted.identity
     return Handle(accepted.shard, half.index, half.batch, record, identity.instance, identity.sequence)
 
 

@@ -59,7 +59,8 @@ def encode_records(messages: Sequence[Message], now_ms: int) -> list[bytes]:
 async def encode_many_records(messages: Sequence[Message], now_ms: int) -> list[bytes]:
     """Like `encode_records`, in time slices, for as many messages as a frame can hold."""
     check_items(len(messages), 1, RECORDS_MAX, "messages")
-    records, slices = [], TimeSlices(SLICE_S)
+    records = []
+    slices = TimeSlices(SLICE_S)
     for number, message in enumerate(messages):
         records.append(_encode_nth(message, number, now_ms))
         await slices.pause()
@@ -75,11 +76,16 @@ def joined(batches: Sequence[EncodedBatch]) -> EncodedBatch:
 
 
 def _check_distinct_ids(messages: Sequence[Message]) -> None:
-    first: dict[tuple[str, str, str], int] = {}
+    """Raise Refused if two messages would get the same derived id."""
+    seen: set[tuple[str, str, str]] = set()
     for number, each in enumerate(messages):
-        has_cause = each.derived_from and not each.derived_from.startswith(":")
-        if has_cause and first.setdefault((each.derived_from, each.topic, each.tag), number) != number:
+        cause, _, _ = each.derived_from.partition(":")
+        if not cause:
+            continue
+        identity = (each.derived_from, each.topic, each.tag)
+        if identity in seen:
             raise Refused(Error.MALFORMED_REQUEST, f"messages[{number}] {REPEATED}")
+        seen.add(identity)
 
 
 def _encode_nth(message: Message, number: int, now_ms: int) -> bytes:
@@ -154,20 +160,23 @@ def stored_message(
 
 def received_messages(delivered: Delivered, group: str, tokens: Tokens) -> Iterator[Received]:
     """Yield the messages of a delivery, each with its receipt if they are leased to a group."""
-    topic, is_ordered, epoch = delivered.topic, delivered.ordered_by_key, delivered.replay_epoch
+    topic = delivered.topic
+    is_ordered = delivered.ordered_by_key
+    epoch = delivered.replay_epoch
     for number, record in enumerate(messaging_pb2.RecordBatch.FromString(delivered.records).records):
         position = delivered.positions[number] if delivered.positions else delivered.first_position + number
         identifier = message_id(delivered.instance, delivered.sequence, position)
         stored = stored_message(identifier, topic, record, RESERVED_HEADERS)
         offset = delivered.first_offset + number
-        has_hidden = len(stored.headers) < len(record.headers)
+        # Most records have no reserved header, which saves looking for each.
+        may_have_reserved = len(stored.headers) < len(record.headers)
         # A redrive overrides the header: that is how an operator releases a message.
-        first_copy_ms = first_copy_time_ms(topic, record) if has_hidden and delivered.redrive is None else 0
+        first_copy_ms = first_copy_time_ms(topic, record) if may_have_reserved and delivered.redrive is None else 0
         own_id = inbox_id(identifier, epoch) if epoch else identifier
-        second_id = inbox_id(outbox_id(topic, record), epoch) if has_hidden else ""
+        second_id = inbox_id(outbox_id(topic, record), epoch) if may_have_reserved else ""
         repair_ms = first_copy_ms if delivered.redrive is None else delivered.redrive.repair_ms
         if epoch > delivered.visible_time_ms:
-            # The message is replayed after the repair, so what its handler sends is new.
+            # An epoch is the time of a reset. This replay came after the repair, so what its handler sends is new.
             repair_ms = 0
         yield Received(
             **asdict(stored),
@@ -217,8 +226,9 @@ def plain_size(message: StoredMessage) -> int:
 
 def split_by_plain_size(messages: list[Received]) -> tuple[list[Received], list[Received]]:
     """Return the first messages whose decompressed bodies fit one reply, at least one, and the rest."""
-    sizes = accumulate(map(plain_size, messages))
-    count = max(sum([size <= PLAIN_BYTES_MAX for size in sizes]), 1)
+    running_totals = accumulate(map(plain_size, messages))
+    fitting = [total for total in running_totals if total <= PLAIN_BYTES_MAX]
+    count = max(len(fitting), 1)
     return messages[:count], messages[count:]
 
 

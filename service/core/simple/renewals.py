@@ -10,6 +10,7 @@ import math
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import structlog
 
@@ -39,15 +40,22 @@ CALL_S = 1.0
 
 _Client = tuple[str, str]
 """The principal's name and the client's own."""
-_Batch = tuple[Principal, str, str, int]
-"""The principal, group, topic and lease time that leases must share to be renewed by one call."""
 
 log = structlog.get_logger("tallymq.service.core.simple.renewals")
 
 
+class _Batch(NamedTuple):
+    """What leases must have in common to be renewed by one call."""
+
+    principal: Principal
+    group: str
+    topic: str
+    lease_ms: int
+
+
 @dataclass(slots=True)
 class _Lease:
-    """Times are the loop's."""
+    """A lease that is being renewed. Its times are by the event loop's clock."""
 
     batch: _Batch
     leased: LeasedRange
@@ -59,6 +67,8 @@ class _Lease:
 
 @dataclass
 class _Holder:
+    """One client and its leases."""
+
     alive_until_s: float = 0.0
     leases: dict[str, _Lease] = field(default_factory=dict)
     """By receipt."""
@@ -84,18 +94,22 @@ class Renewals:
 
         `reply` names the reply that has delivered them, for `lost`.
         """
-        key, now_s = (principal.name, client), asyncio.get_running_loop().time()
+        key = (principal.name, client)
+        now_s = asyncio.get_running_loop().time()
         now_ms = self._forwarding.directory.clock_ms()
         for message in messages:
             if not self._shares.take(principal.name):
                 break
             if key not in self._holders:
                 self._holders[key] = _Holder()
-                self._tasks.start(self._keep(key, self._holders[key]))
+                self._tasks.start(self._renew_until_done(key, self._holders[key]))
             group, leased = self._tokens.lease(message.receipt, "receipt")
+            # Round up to whole seconds, so that leases of the same length share a batch.
             seconds = math.ceil((message.lease_until_ms - now_ms) / 1_000)
-            batch = (principal, group, leased.topic, min(max(seconds * 1_000, LEASE_MS_MIN), LEASE_MS_MAX))
-            self._holders[key].leases[message.receipt] = _Lease(batch, leased, now_s, now_s, hash(reply))
+            lease_ms = min(max(seconds * 1_000, LEASE_MS_MIN), LEASE_MS_MAX)
+            batch = _Batch(principal, group, leased.topic, lease_ms)
+            lease = _Lease(batch, leased, began_s=now_s, renewed_s=now_s, reply=hash(reply))
+            self._holders[key].leases[message.receipt] = lease
         self.seen(principal, client)
 
     def remove(self, principal: Principal, client: str, receipt: str) -> None:
@@ -129,29 +143,34 @@ class Renewals:
         batches = _batches(holder, list(holder.leases))
         for receipt in list(holder.leases):
             self._drop(holder, receipt)
-        await outcomes([self._forwarding.release(principal, batch[1], tuple(each.values())) for batch, each in batches])
+        await outcomes(
+            [self._forwarding.release(principal, batch.group, tuple(each.values())) for batch, each in batches]
+        )
 
     def _drop(self, holder: _Holder, receipt: str) -> None:
         if (lease := holder.leases.pop(receipt, None)) is not None:
-            self._shares.give_back(lease.batch[0].name)
+            self._shares.give_back(lease.batch.principal.name)
 
-    async def _keep(self, key: _Client, holder: _Holder) -> None:
+    async def _renew_until_done(self, key: _Client, holder: _Holder) -> None:
         try:
             while holder.leases and not self._forwarding.draining.begun.is_set():
                 await asyncio.sleep(TICK_S)
-                await asyncio.gather(*[self._renew(holder, *each) for each in _batches(holder, self._due(holder))])
+                batches = _batches(holder, self._due(holder))
+                await asyncio.gather(*[self._renew(holder, batch, ranges) for batch, ranges in batches])
         finally:
-            self._shares.give_back(key[0], len(self._holders.pop(key).leases))
+            principal_name, _ = key
+            self._shares.give_back(principal_name, len(self._holders.pop(key).leases))
 
     def _due(self, holder: _Holder) -> list[str]:
         """Return the receipts of the leases that are due, and drop those that are no longer renewed."""
-        now_s, due = asyncio.get_running_loop().time(), []
+        now_s = asyncio.get_running_loop().time()
+        due = []
         is_alive = now_s < holder.alive_until_s
         for receipt, lease in list(holder.leases.items()):
-            used = (now_s - lease.renewed_s) * 1_000 / lease.batch[3]
-            if now_s - lease.began_s > RENEWED_S_MAX or (used > 1 and not is_alive):
+            elapsed_share = (now_s - lease.renewed_s) * 1_000 / lease.batch.lease_ms
+            if now_s - lease.began_s > RENEWED_S_MAX or (elapsed_share > 1 and not is_alive):
                 self._drop(holder, receipt)
-            elif used >= DUE_SHARE and is_alive:
+            elif elapsed_share >= DUE_SHARE and is_alive:
                 due.append(receipt)
         return due
 

@@ -1,6 +1,6 @@
 """Stores the single-message transactions of a batch in one frame for each topic and shard.
 
-Each record keeps its own request id, and is placed as if it came alone. So a retry finds it in any company.
+Each record keeps its own request id, and is placed as if it came alone. So a retry finds it, in any batch or alone.
 """
 
 from __future__ import annotations

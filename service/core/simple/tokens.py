@@ -28,8 +28,8 @@ class _Format(NamedTuple):
     error: Error
 
 
-_TRANSACTION = _Format(b"T1", Struct(">HQIHQI"), 1, Error.ILLEGAL_TRANSACTION_ID)
-_RECEIPT = _Format(b"R1", Struct(">HQQ"), 2, Error.ILLEGAL_RECEIPT)
+_TRANSACTION = _Format(b"T1", Struct(">HQIHQI"), name_count=1, error=Error.ILLEGAL_TRANSACTION_ID)
+_RECEIPT = _Format(b"R1", Struct(">HQQ"), name_count=2, error=Error.ILLEGAL_RECEIPT)
 
 
 class Tokens:
@@ -55,7 +55,7 @@ class Tokens:
     def lease(self, receipt: str, field: str) -> tuple[str, LeasedRange]:
         """Return the consumer group and the leased message. Raises Refused, which names `field`."""
         (queue, lease, offset), (group, topic) = self._read(_RECEIPT, receipt, field)
-        return group, LeasedRange(topic, queue, lease, offset, 1)
+        return group, LeasedRange(topic, queue, lease, offset, count=1)
 
     def _write(self, form: _Format, numbers: tuple[int, ...], *names: str) -> str:
         return self._seal(form.prefix + form.numbers.pack(*numbers) + " ".join(names).encode())

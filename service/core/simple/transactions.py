@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import xxhash
 
@@ -31,8 +32,12 @@ CHECK_BYTES_MAX = RECORD_BYTES_MAX + 1_024
 MESSAGE_OVERHEAD_BYTES = 64
 """What a message's id and framing add to its record and topic."""
 
-Sized = tuple[TransactionCheck, int]
-"""A check and an upper bound on the encoded size of its messages."""
+
+class SizedCheck(NamedTuple):
+    """A check and an upper bound on the encoded size of its messages."""
+
+    check: TransactionCheck
+    size_bytes: int
 
 
 class TransactionReader:
@@ -45,7 +50,7 @@ class TransactionReader:
         self._group = group
 
     async def halves(self, shard: int, places: Sequence[tuple[int, int]], bytes_max: int = 0) -> list[Half | None]:
-        """Return the half batches at `places`, with None for each that is gone or cannot be read now."""
+        """Return the half batch at each (index, batch), with None for each that is gone or cannot be read now."""
         try:
             with deadline(READ_S):
                 async with asyncio.timeout(READ_S):
@@ -58,14 +63,18 @@ class TransactionReader:
     async def read(self, check: Check, bytes_max: int = RECORD_BYTES_MAX) -> list[Half | None]:
         """Return a check's half batch, then the others of its transaction, with their records as far as they fit."""
         halves = await self.halves(check.shard, [(check.index, check.batch)], bytes_max)
-        places = defaultdict[int, list[tuple[int, int]]](list)
-        for other in halves[0].others if halves[0] else ():
-            places[other.shard].append((other.index, other.batch))
-        for shard, own in places.items():
-            halves += await self.halves(shard, own, bytes_max - sum([len(half.records) for half in halves if half]))
+        first = halves[0]
+        if first is None:
+            return halves
+        by_shard = defaultdict[int, list[tuple[int, int]]](list)
+        for other in first.others:
+            by_shard[other.shard].append((other.index, other.batch))
+        for shard, places in by_shard.items():
+            bytes_read = sum([len(half.records) for half in halves if half])
+            halves += await self.halves(shard, places, bytes_max - bytes_read)
         return halves
 
-    async def undecided(self, check: Check, halves: list[Half | None]) -> list[Sized]:
+    async def undecided(self, check: Check, halves: list[Half | None]) -> list[SizedCheck]:
         """Return the transactions of a check that are still in doubt; none if its shard was unavailable.
 
         `halves` is the result of `read`. If records did not fit there, they are read again with the full limit.
@@ -75,23 +84,25 @@ class TransactionReader:
         half = halves[0]
         if half is None:
             return []
-        bits = positions_of(check.in_doubt & ~(half.committed | half.rolled_back))
-        if not bits:
+        in_doubt = positions_of(check.in_doubt & ~(half.committed | half.rolled_back))
+        if not in_doubt:
             return []
         if half.role is Role.COORDINATOR:
             return [await self._whole(check, halves)]
         records = messaging_pb2.RecordBatch.FromString(half.records).records
-        found, slices = [], TimeSlices(SLICE_S)
+        found = []
+        slices = TimeSlices(SLICE_S)
         # A poll may take only the first few, so the first varies. Hashed, because a client may see every nth attempt.
-        start = xxhash.xxh64_intdigest(b"", check.attempt) % len(bits)
-        for bit in bits[start:] + bits[:start]:
-            message, size = _message(half, bit, records[bit])
-            found.append((self._check(check, half, bit, [message], database_of(records[bit]), truncated=False), size))
+        start = xxhash.xxh64_intdigest(b"", check.attempt) % len(in_doubt)
+        for number in in_doubt[start:] + in_doubt[:start]:
+            message, size = _message(half, number, records[number])
+            transaction = self._check(check, half, number, [message], database_of(records[number]), truncated=False)
+            found.append(SizedCheck(transaction, size))
             await slices.pause()
         return found
 
-    async def _whole(self, check: Check, halves: list[Half | None]) -> Sized:
-        """Return a transaction of several records with as many of its messages as fit."""
+    async def _whole(self, check: Check, halves: list[Half | None]) -> SizedCheck:
+        """Return a transaction of several records with as many of its messages as fit. Record 0 identifies it."""
         readable = [half for half in halves if half and half.records]
         coordinator = readable[0]
         messages: list[StoredMessage] = []
@@ -104,20 +115,21 @@ class TransactionReader:
                     database = database_of(record)
                 message, size = _message(half, number, record)
                 if total + size > CHECK_BYTES_MAX:
-                    return self._check(check, coordinator, 0, messages, database, truncated=True), total
+                    return SizedCheck(self._check(check, coordinator, 0, messages, database, truncated=True), total)
                 messages.append(message)
                 total += size
                 await slices.pause()
-        return self._check(check, coordinator, 0, messages, database, truncated=len(readable) < len(halves)), total
+        truncated = len(readable) < len(halves)
+        return SizedCheck(self._check(check, coordinator, 0, messages, database, truncated=truncated), total)
 
     def _check(
-        self, check: Check, half: Half, bit: int, messages: list[StoredMessage], database: str, *, truncated: bool
+        self, check: Check, half: Half, number: int, messages: list[StoredMessage], database: str, *, truncated: bool
     ) -> TransactionCheck:
-        handle = Handle(check.shard, check.index, check.batch, bit, check.instance, check.sequence)
+        handle = Handle(check.shard, check.index, check.batch, number, check.instance, check.sequence)
         return TransactionCheck(
             transaction_id=self._tokens.transaction_id(self._group, handle),
-            id=message_id(check.instance, check.sequence, check.first_position + bit),
-            request_id=half.record_request_ids[bit] if half.record_request_ids else half.request_id,
+            id=message_id(check.instance, check.sequence, check.first_position + number),
+            request_id=half.record_request_ids[number] if half.record_request_ids else half.request_id,
             messages=messages,
             truncated=truncated,
             prepare_time_ms=check.prepared_time_ms,

@@ -101,7 +101,8 @@ class Messaging:
 
     async def produce(self, context: Context, principal: Principal) -> None:
         """Serve one stream of frames."""
-        frames_max, bytes_max = self._settings.produce_frames_max, self._settings.produce_bytes_max
+        frames_max = self._settings.produce_frames_max
+        bytes_max = self._settings.produce_bytes_max
         turns = self._core.pools.turns if tenant_of(principal.name) else None
         window = ByteWindow(self._core.pools.request_bytes, principal.name, bytes_max)
         with (
