@@ -126,7 +126,8 @@ def a_consumer_that_was_paused_in_a_run_keeps_the_order(rig: Rig) -> None:
     rig.start(lease_ms=SHORT_LEASE_MS)
     run = Run(rig)
     with rig.program.paused():
-        rig.wait_for("the leases to end", lambda: not rig.broker.leased(rig.broker.incoming))
+        # A stream with credit is leased the key's first message again at once.
+        rig.wait_for("the run's lease to end", lambda: rig.broker.undelivered() >= LATER)
     run.apply(run.middle)
     run.finish()
 
