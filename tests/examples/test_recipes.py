@@ -1,6 +1,7 @@
 """The recipes, run from their page by several callers and workers, of which one is killed."""
 
 import re
+import runpy
 import subprocess
 import sys
 import threading
@@ -11,7 +12,7 @@ from contextlib import ExitStack
 from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from types import ModuleType
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -56,7 +57,7 @@ def preamble(example: str, first_block: str) -> str:
     return source[: source.index(first_block)]
 
 
-def shop_program(options: str = "") -> str:
+def shop_program(options: str) -> str:
     return "\n".join([preamble("recipes.py", RECIPES[0]), options, *RECIPES])
 
 
@@ -93,8 +94,8 @@ class Shop:
         self._stack = stack
         self._database_url = database_url
         self.partner = partner
-        self.code = ModuleType("recipes")
-        exec(shop_program(), vars(self.code))
+        # test_guides.py checks that the example has the page's code.
+        self.code = SimpleNamespace(**runpy.run_path(str(ROOT / "examples/python/recipes.py")))
         self.tally = stack.enter_context(self.code.tally)
         self.db = stack.enter_context(psycopg.connect(database_url, autocommit=True))
         self.code.set_up(self.db)
