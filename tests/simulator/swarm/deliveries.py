@@ -112,7 +112,7 @@ class Deliveries:
                 raise Violation(f"delivery: {place} got offset {offset}, which is finished or not for it")
             # On a key-ordered topic, a failure also ends the leases of its key's later messages.
             if now_ms < position.leases.get(offset, (0, 0))[1] and not result.ordered_by_key:
-                raise Violation(f"delivery: {place} got offset {offset}, which is still leased or postponed")
+                raise Violation(f"delivery: {place} got offset {offset}, which is still leased")
             position.leases[offset] = run.lease, run.lease_until_ms
         if result.ordered_by_key:
             self._check_key_order(place, {owed[offset]: run.lease for offset, run in taken.items()}, ledger)
@@ -143,10 +143,6 @@ class Deliveries:
                         raise Violation(f"fencing: {command} was accepted, but offset {offset} has another lease")
                 elif isinstance(command, c.Acknowledge):
                     self._finish(position, offset)
-                elif isinstance(command, c.Release):
-                    # A release may succeed for a range of which it no longer holds every message.
-                    is_held = now_ms < position.leases[offset][1] and leased.count == 1
-                    position.leases[offset] = leased.lease, now_ms + (command.delay_ms if is_held else 0)
                 else:
                     position.leases[offset] = leased.lease, now_ms + getattr(command, "lease_ms", 0)
 
