@@ -22,7 +22,7 @@ from tests.simulator.node import Node
 from tests.support.reference_counts import count_all, wrong_usage
 
 PLENTY = 1 << 30
-AT_A_PLACE = (*(kind.letter for kind in OF_QUEUE), keys.WAITING)
+AT_A_PLACE = (*(kind.prefix for kind in OF_QUEUE), keys.WAITING)
 AT_A_SEAT = (keys.IN_FLIGHT, keys.CURSORS, keys.DEAD_LETTERS, keys.KEY_LOCKS, keys.WAITING)
 
 
