@@ -1,6 +1,7 @@
 package tallymq;
 
 import java.util.Map;
+import org.jspecify.annotations.Nullable;
 
 /** A message as a handler receives it. */
 public interface Delivery {
@@ -24,4 +25,14 @@ public interface Delivery {
 
     /** Returns the number of this attempt, from 1. */
     int attempt();
+
+    /** Returns whether a failure of this attempt makes a dead letter. It is always false on nodes before 0.6.0. */
+    default boolean lastAttempt() {
+        return false;
+    }
+
+    /** Returns the saga's command in the handler of a {@code sagaParticipant}, and null for an ordinary message. */
+    default @Nullable SagaCommand saga() {
+        return null;
+    }
 }

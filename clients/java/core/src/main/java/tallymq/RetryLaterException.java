@@ -10,7 +10,7 @@ public class RetryLaterException extends RuntimeException {
     private final Duration delay;
 
     /**
-     * Creates a request for a retry. It uses an attempt, like any other failure.
+     * Creates a request for a retry. It uses an attempt, unlike a {@link PostponeException}.
      *
      * @throws IllegalArgumentException if the delay is negative, or longer than a day
      */

@@ -12,6 +12,8 @@ public final class Subscription {
     private Duration lease = Duration.ofSeconds(30);
     private Duration timeout = Duration.ZERO;
     private Listener.Retries retries = Listener.Retries.UNCHANGED;
+    private boolean keyRuns;
+    private boolean sagaParticipant;
 
     private Subscription(String topic) {
         this.topic = topic;
@@ -58,6 +60,21 @@ public final class Subscription {
         return this;
     }
 
+    /**
+     * Sets whether a handler without a transaction leases several messages of a key at once, as one with an inbox
+     * always does. A busy key then drains faster, but a crash may repeat up to 128 of its messages.
+     */
+    public Subscription keyRuns(boolean keyRuns) {
+        this.keyRuns = keyRuns;
+        return this;
+    }
+
+    /** Sets whether the handler answers the commands of sagas. See {@link SagaCommand} and {@link DeclineException}. */
+    public Subscription sagaParticipant(boolean sagaParticipant) {
+        this.sagaParticipant = sagaParticipant;
+        return this;
+    }
+
     Listener.Options options(String service) {
         return new Listener.Options(
                 topic,
@@ -67,6 +84,8 @@ public final class Subscription {
                 lease,
                 timeout,
                 /* abandonsCalls= */ false,
-                retries);
+                retries,
+                keyRuns,
+                sagaParticipant);
     }
 }

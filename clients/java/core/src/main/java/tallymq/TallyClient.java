@@ -103,7 +103,7 @@ public final class TallyClient implements Tally, AutoCloseable {
      * @throws TallyException if the topic, a table or a grant is missing, or the group has a handler of the topic
      */
     public void listen(Subscription subscription, Handler handler) {
-        var handling = new Listener.InTransaction((trace, work) -> transactions.run(work), handler);
+        var handling = new Listener.InTransaction((trace, work) -> transactions.run(work), handler, json);
         engine.listen(new Listener(subscription.options(service), handling));
     }
 

@@ -5,6 +5,7 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import java.io.IOException;
+import java.time.Duration;
 import java.util.List;
 import java.util.Map;
 import org.junit.jupiter.api.Test;
@@ -15,7 +16,10 @@ import org.springframework.boot.builder.SpringApplicationBuilder;
 import org.springframework.boot.test.context.FilteredClassLoader;
 import org.springframework.boot.test.context.runner.ApplicationContextRunner;
 import org.springframework.transaction.support.TransactionTemplate;
+import tallymq.Delivery;
 import tallymq.Message;
+import tallymq.PostponeException;
+import tallymq.SagaCommand.Phase;
 import tallymq.Tally;
 import tallymq.spring.TallyAutoConfiguration;
 import tallymq.spring.TallyListener;
@@ -74,6 +78,41 @@ class TestModeTest {
                     .hasMessageContaining("a publish in it has failed");
             assertThat(tally.published()).containsExactly(parcel);
         }
+    }
+
+    static class Stock {
+        @TallyListener(topic = "reservations", sagaParticipant = true)
+        void reserve(Order order, Delivery delivery) {
+            delivery.saga().setResult(List.of(order, delivery.saga().results().size()));
+        }
+
+        @TallyListener(topic = "polls")
+        void poll(Delivery delivery) {
+            if (!delivery.lastAttempt()) {
+                throw new PostponeException(Duration.ofMinutes(1));
+            }
+        }
+    }
+
+    @Test
+    void aTestDeliversLastAttemptsAndSagaCommands() {
+        new ApplicationContextRunner()
+                .withUserConfiguration(TestTally.class, Stock.class)
+                .run(context -> {
+                    TestTally tally = context.getBean(TestTally.class);
+                    Message poll = Message.of("polls", "");
+                    assertThatThrownBy(() -> tally.deliver(poll)).isInstanceOf(PostponeException.class);
+                    tally.deliverLastAttempt(poll);
+                    assertThatThrownBy(() -> tally.deliverSagaCommand(poll, Phase.ACTION))
+                            .hasMessageContaining("sagaParticipant");
+
+                    Message tea = Message.of("reservations", new Order("tea"));
+                    assertThat(tally.deliverSagaCommand(tea, Phase.ACTION, "null"))
+                            .isEqualTo("[{\"item\":\"tea\"},1]");
+                    Message large = Message.of("reservations", new Order("茶".repeat(200)));
+                    assertThatThrownBy(() -> tally.deliverSagaCommand(large, Phase.ACTION))
+                            .hasMessageContaining("1215 bytes");
+                });
     }
 
     @Test

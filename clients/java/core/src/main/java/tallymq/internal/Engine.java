@@ -15,6 +15,7 @@ import tallymq.internal.common.Encoded;
 import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
+import tallymq.internal.common.Publisher;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
 import tallymq.internal.common.Transaction;
@@ -28,7 +29,7 @@ import tallymq.internal.tables.Schema;
 import tallymq.internal.tables.SqlErrors;
 
 /** A client without its source of transactions, which {@link tallymq.TallyClient} or the starter adds. */
-public final class Engine implements AutoCloseable {
+public final class Engine implements Publisher, AutoCloseable {
     private final Settings settings;
     private final Broker broker;
     private final Problems problems = new Problems();
@@ -78,12 +79,13 @@ public final class Engine implements AutoCloseable {
         } else {
             sender = new Sender(settings, database, broker, problems);
         }
-        receiver = new Receiver(settings, database, broker, problems);
+        receiver = new Receiver(settings, database, broker, this, problems);
         if (!settings.startup().failFast()) {
             lateStart.execute(this::keepDeclaringTopics);
         }
     }
 
+    @Override
     public void publish(Transaction transaction, List<Encoded> messages) {
         requireOpen();
         try {
@@ -93,7 +95,7 @@ public final class Engine implements AutoCloseable {
         }
     }
 
-    /** Sends a message without a transaction. */
+    @Override
     public void send(Encoded message) {
         requireOpen();
         new PlainSender(broker).send(message);

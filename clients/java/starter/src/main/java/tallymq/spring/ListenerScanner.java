@@ -83,6 +83,8 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
                     "needs a database to take effect once. With tallymq.mode=no-database, set transactional = false");
             definition = definition(type, method);
             Tries.watch(bean, type, method);
+        } else {
+            require(!annotation.sagaParticipant(), method, "is a sagaParticipant, so it must be transactional");
         }
         return new ListenerMethod(
                 bean,
@@ -149,7 +151,9 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
                 defaults.lease(),
                 timeout,
                 abandonsCalls,
-                retries);
+                retries,
+                annotation.keyRuns(),
+                annotation.sagaParticipant());
     }
 
     private Duration timeout(TallyListener annotation, TransactionDefinition definition) {

@@ -8,9 +8,11 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
+import tallymq.DeclineException;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
 import tallymq.Message;
+import tallymq.PostponeException;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Trace;
 
@@ -53,7 +55,18 @@ record Observations(ObservationRegistry registry) {
             public void observe(ListenerInterceptor.Invocation work) throws Exception {
                 Observation observation = handling(options, delivery);
                 latest = observation;
-                observation.observeChecked(work::proceed);
+                observation.start();
+                try (Observation.Scope scope = observation.openScope()) {
+                    work.proceed();
+                } catch (Exception | Error error) {
+                    boolean isDecline = options.isSagaParticipant() && error instanceof DeclineException;
+                    if (!isDecline && !(error instanceof PostponeException)) {
+                        observation.error(error);
+                    }
+                    throw error;
+                } finally {
+                    observation.stop();
+                }
             }
 
             @Override

@@ -10,7 +10,7 @@ import tallymq.internal.common.Listener;
 
 /** Runs listeners in the transactions of the application's manager. */
 record SpringTransactions(PlatformTransactionManager manager, DataSource pool) {
-    Listener.Handling around(TransactionDefinition definition, TallyClient.PlainHandler listener) {
+    Listener.Handling around(TransactionDefinition definition, TallyClient.PlainHandler listener, Json json) {
         Listener.Transactions transactions = (trace, work) -> {
             if (TransactionSynchronizationManager.hasResource(pool)) {
                 throw new TallyException("An interceptor holds a transaction or its connection, so the listener "
@@ -20,7 +20,7 @@ record SpringTransactions(PlatformTransactionManager manager, DataSource pool) {
                     () -> work.run(OpenTransaction.current().forListener(pool));
             trace.observe(() -> Managers.run(manager, definition, inTransaction));
         };
-        return new Listener.InTransaction(transactions, (connection, delivery) -> {
+        TallyClient.Handler handler = (connection, delivery) -> {
             ConnectionSwap.install(pool, connection);
             var watch = new RollbackWatch(manager, OpenTransaction.current().on(pool));
             try {
@@ -28,6 +28,7 @@ record SpringTransactions(PlatformTransactionManager manager, DataSource pool) {
             } finally {
                 TransactionSynchronizationManager.registerSynchronization(watch);
             }
-        });
+        };
+        return new Listener.InTransaction(transactions, handler, json.writer());
     }
 }

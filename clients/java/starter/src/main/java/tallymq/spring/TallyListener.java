@@ -9,7 +9,7 @@ import java.lang.annotation.Target;
 /**
  * Makes a bean's method the handler of a topic. The method runs in a Spring transaction that holds the message's inbox
  * row, so its changes and publishes take effect exactly once. Every {@code Throwable} rolls back and fails the attempt;
- * see {@link tallymq.RejectException} and {@link tallymq.RetryLaterException}.
+ * see {@link tallymq.RejectException}, {@link tallymq.RetryLaterException} and {@link tallymq.PostponeException}.
  *
  * <p>The method returns void, and takes the payload, a {@link tallymq.Delivery}, or both. A {@code byte[]} or
  * {@code String} gets the body as it is, and any other type is read from JSON. An optional {@code @Transactional} sets
@@ -69,4 +69,16 @@ public @interface TallyListener {
      * connection, and gets each message at least once. A {@code @Transactional} then has its usual meaning.
      */
     boolean transactional() default true;
+
+    /**
+     * Whether a listener without a transaction leases several messages of a key at once, as a transactional one always
+     * does. A busy key then drains faster, but a crash may repeat up to 128 of its messages.
+     */
+    boolean keyRuns() default false;
+
+    /**
+     * Whether the method answers the commands of sagas: it is the action, compensation or confirmation of a step. See
+     * {@link tallymq.SagaCommand} and {@link tallymq.DeclineException}.
+     */
+    boolean sagaParticipant() default false;
 }

@@ -99,7 +99,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
         if (!method.isTransactional()) {
             return new Listener.Plain(call);
         }
-        return Objects.requireNonNull(transactions).around(method.definition(), call);
+        return Objects.requireNonNull(transactions).around(method.definition(), call, json);
     }
 
     @Override

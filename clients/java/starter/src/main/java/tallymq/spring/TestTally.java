@@ -6,11 +6,13 @@ import java.util.Collection;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
 import java.util.Queue;
 import java.util.UUID;
 import java.util.concurrent.ConcurrentLinkedQueue;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
+import org.jspecify.annotations.Nullable;
 import org.springframework.boot.context.properties.EnableConfigurationProperties;
 import org.springframework.context.ConfigurableApplicationContext;
 import org.springframework.context.annotation.Import;
@@ -22,6 +24,7 @@ import org.springframework.util.ClassUtils;
 import org.springframework.util.ReflectionUtils;
 import tallymq.Delivery;
 import tallymq.Message;
+import tallymq.SagaCommand;
 import tallymq.Tally;
 import tallymq.TallyException;
 import tallymq.internal.common.Encoded;
@@ -29,6 +32,7 @@ import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Require;
 import tallymq.internal.receiving.Interception;
+import tallymq.internal.receiving.SagaCall;
 
 /**
  * The {@link Tally} bean of tests, which needs no broker, no tables and no particular database. Set
@@ -100,18 +104,53 @@ public final class TestTally implements Tally {
      * @throws IllegalArgumentException if no listener takes the message's topic and tag
      */
     public void deliver(Message message) {
+        dispatch(message, /* lastAttempt= */ false, null);
+    }
+
+    /** Like {@link #deliver}, but {@link Delivery#lastAttempt} is true. */
+    public void deliverLastAttempt(Message message) {
+        dispatch(message, /* lastAttempt= */ true, null);
+    }
+
+    /**
+     * Like {@link #deliver}, but participants get the message as a command of a saga whose name and id are "test".
+     * There is no barrier and no reply.
+     *
+     * @param results the results of the earlier actions, each as JSON
+     * @return the action's result as JSON
+     */
+    public String deliverSagaCommand(Message message, SagaCommand.Phase phase, String... results) {
+        var saga = new SagaCall(
+                "test", "test", phase, List.of(results), Json.of(context).writer());
+        dispatch(message, /* lastAttempt= */ false, saga);
+        return Objects.requireNonNull(saga.result().get());
+    }
+
+    private void dispatch(Message message, boolean lastAttempt, @Nullable SagaCommand saga) {
         Encoded encoded = encode(message);
         String id = UUID.randomUUID().toString().replace("-", "");
-        var delivery =
-                new Delivered(id, message.topic(), message.key(), message.tag(), encoded.headers(), encoded.body(), 1);
+        var delivery = new Delivered(
+                id,
+                message.topic(),
+                message.key(),
+                message.tag(),
+                encoded.headers(),
+                encoded.body(),
+                1,
+                lastAttempt,
+                null);
         var scanner = new ListenerScanner(context, properties, "test");
         List<ListenerMethod> listeners = scanner.scan().stream()
                 .filter(listener -> takes(listener.options(), message))
                 .toList();
         Require.that(!listeners.isEmpty(), "no listener takes " + message);
+        boolean hasParticipant =
+                listeners.stream().anyMatch(listener -> listener.options().isSagaParticipant());
+        Require.that(saga == null || hasParticipant, "no listener of " + message + " is a sagaParticipant");
         try {
             for (ListenerMethod listener : listeners) {
-                Interception.run(scanner.interceptors(), delivery, () -> call(listener, delivery));
+                Delivery own = listener.options().isSagaParticipant() ? delivery.withSaga(saga) : delivery;
+                Interception.run(scanner.interceptors(), delivery, () -> call(listener, own));
             }
         } catch (Exception error) {
             ReflectionUtils.rethrowRuntimeException(error);
@@ -181,8 +220,20 @@ public final class TestTally implements Tally {
 
     @SuppressWarnings("ArrayRecordComponent") // It is never compared.
     private record Delivered(
-            String id, String topic, String key, String tag, Map<String, String> headers, byte[] body, int attempt)
-            implements Delivery {}
+            String id,
+            String topic,
+            String key,
+            String tag,
+            Map<String, String> headers,
+            byte[] body,
+            int attempt,
+            boolean lastAttempt,
+            @Nullable SagaCommand saga)
+            implements Delivery {
+        Delivered withSaga(@Nullable SagaCommand command) {
+            return new Delivered(id, topic, key, tag, headers, body, attempt, lastAttempt, command);
+        }
+    }
 
     /** The messages of one transaction. */
     private final class Pending implements TransactionSynchronization, SavepointListener {

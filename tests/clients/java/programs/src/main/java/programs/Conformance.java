@@ -4,6 +4,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import static programs.Protocol.JSON;
 import static programs.Protocol.emit;
 
+import com.google.gson.JsonParser;
 import com.zaxxer.hikari.HikariDataSource;
 import io.micrometer.observation.ObservationRegistry;
 import java.io.IOException;
@@ -13,6 +14,7 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
+import java.util.Locale;
 import java.util.Map;
 import java.util.Optional;
 import java.util.Scanner;
@@ -30,9 +32,12 @@ import org.springframework.transaction.annotation.Transactional;
 import programs.Protocol.Body;
 import programs.Protocol.Command;
 import programs.Protocol.Start;
+import tallymq.DeclineException;
 import tallymq.Delivery;
 import tallymq.Message;
+import tallymq.PostponeException;
 import tallymq.RejectException;
+import tallymq.SagaCommand;
 import tallymq.Subscription;
 import tallymq.Tally;
 import tallymq.TallyClient;
@@ -149,15 +154,18 @@ public final class Conformance {
         tally = client;
         transactor = client::transact;
         if (!settings.topic().isEmpty()) {
-            var subscription = Subscription.to(settings.topic())
-                    .concurrency(settings.workers())
-                    .lease(Duration.ofMillis(settings.leaseMs()));
-            client.listen(subscription, (connection, delivery) -> {
-                Body body = JSON.fromJson(new String(delivery.body(), UTF_8), Body.class);
-                handle(connection, Map.of("label", body.label()), delivery);
-            });
+            listen(client, Subscription.to(settings.topic()), settings);
         }
+        settings.sagaTopics().forEach(topic -> listen(client, Subscription.to(topic).sagaParticipant(true), settings));
         return client;
+    }
+
+    private void listen(TallyClient client, Subscription subscription, Start settings) {
+        subscription.concurrency(settings.workers()).lease(Duration.ofMillis(settings.leaseMs()));
+        client.listen(subscription, (connection, delivery) -> {
+            Body body = JSON.fromJson(new String(delivery.body(), UTF_8), Body.class);
+            handle(connection, Map.of("label", body.label()), delivery);
+        });
     }
 
     private void stop() {
@@ -210,21 +218,33 @@ public final class Conformance {
         event.put("id", script.id());
         event.put("attempt", delivery.attempt());
         event.put("trace_id", Telemetry.traceId());
+        event.put("last_attempt", delivery.lastAttempt());
+        SagaCommand saga = delivery.saga();
+        if (saga != null) {
+            var results = saga.results().stream().map(JsonParser::parseString).toList();
+            String phase = saga.phase().name().toLowerCase(Locale.ROOT);
+            event.put("saga", Map.of("id", saga.id(), "phase", phase, "results", results));
+        }
         emit(event);
-        play(connection, script);
+        Object result = play(connection, script);
+        if (saga != null) {
+            saga.setResult(result);
+        }
     }
 
-    private void play(Connection connection, Script script) throws Exception {
+    private Object play(Connection connection, Script script) throws Exception {
         Exception lastError = new IOException("the application failed");
         while (true) {
             Command command = script.next();
             switch (command.command()) {
                 case "return" -> {
-                    return;
+                    return command.result();
                 }
                 case "throw" -> throw lastError;
                 case "fatal" -> throw new StackOverflowError();
                 case "reject" -> throw new RejectException("rejected");
+                case "decline" -> throw new DeclineException(command.reason());
+                case "postpone" -> throw new PostponeException(Duration.ofMillis(command.delayMs()));
                 default -> {
                     try {
                         step(connection, command);

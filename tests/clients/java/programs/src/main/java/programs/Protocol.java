@@ -4,6 +4,7 @@ package programs;
 import com.google.gson.FieldNamingPolicy;
 import com.google.gson.Gson;
 import com.google.gson.GsonBuilder;
+import com.google.gson.ToNumberPolicy;
 import java.math.BigDecimal;
 import java.time.Instant;
 import java.util.List;
@@ -13,6 +14,7 @@ import java.util.Map;
 final class Protocol {
     static final Gson JSON = new GsonBuilder()
             .setFieldNamingPolicy(FieldNamingPolicy.LOWER_CASE_WITH_UNDERSCORES)
+            .setObjectToNumberStrategy(ToNumberPolicy.LONG_OR_DOUBLE)
             .serializeNulls()
             .create();
 
@@ -48,7 +50,13 @@ final class Protocol {
             String mode,
             Long handlerTimeoutMs,
             boolean tracing,
-            String payload) {}
+            String payload,
+            boolean keyRuns,
+            List<String> sagaTopics) {
+        Start {
+            sagaTopics = sagaTopics == null ? List.of() : sagaTopics;
+        }
+    }
 
     record Command(
             String command,
@@ -59,7 +67,10 @@ final class Protocol {
             String label,
             String text,
             TextValues values,
-            String traceparent) {
+            String traceparent,
+            long delayMs,
+            String reason,
+            Object result) {
         Object payload() {
             if (values != null) {
                 return values.parse();

@@ -48,6 +48,13 @@ final class SpringService {
         }
     }
 
+    record BusyMailer(Tally tally, Handler handler) {
+        @TallyListener(topic = "${topic}", transactional = false, keyRuns = true)
+        void receive(Body body, Delivery delivery) throws Exception {
+            handler.handle(tally, Map.of("label", body.label()), delivery);
+        }
+    }
+
     record Texts(Tally tally, Handler handler) {
         @TallyListener(topic = "${topic}")
         void receive(String text, Delivery delivery) throws Exception {
@@ -76,6 +83,7 @@ final class SpringService {
         if (!start.topic().isEmpty()) {
             context.register(listener(start));
         }
+        Participants.register(context, start.sagaTopics());
         if (start.otherTopic() != null) {
             context.register(OtherLabels.class);
         }
@@ -114,7 +122,10 @@ final class SpringService {
         if (start.payload() != null) {
             return start.payload().equals("text") ? Texts.class : TypedValues.class;
         }
-        return start.database() == null ? Mailer.class : Labels.class;
+        if (start.database() != null) {
+            return Labels.class;
+        }
+        return start.keyRuns() ? BusyMailer.class : Mailer.class;
     }
 
     private static Map<String, Object> properties(Start start) {

@@ -10,6 +10,12 @@ import tallymq.TallyClient;
 /** A handler with its options, and its interceptors from the outermost. */
 public record Listener(
         Options options, Handling handling, List<ListenerInterceptor> interceptors, Function<Delivery, Trace> traces) {
+    public Listener {
+        Require.that(
+                handling instanceof InTransaction || !options.isSagaParticipant(),
+                "a sagaParticipant needs the inbox's transaction, so use listen()");
+    }
+
     public Listener(Options options, Handling handling) {
         this(options, handling, List.of(), delivery -> Trace.NONE);
     }
@@ -17,8 +23,9 @@ public record Listener(
     /** How the handler is called. */
     public sealed interface Handling {}
 
-    /** In the transaction that holds the inbox row. */
-    public record InTransaction(Transactions transactions, TallyClient.Handler handler) implements Handling {}
+    /** In the transaction that holds the inbox row. The writer encodes the result of a saga's action. */
+    public record InTransaction(Transactions transactions, TallyClient.Handler handler, TallyClient.JsonWriter json)
+            implements Handling {}
 
     /** Without the database, and so at least once. */
     public record Plain(TallyClient.PlainHandler handler) implements Handling {}
@@ -43,7 +50,9 @@ public record Listener(
             Duration lease,
             Duration timeout,
             boolean abandonsCalls,
-            Retries retries) {
+            Retries retries,
+            boolean keyRuns,
+            boolean isSagaParticipant) {
         public Options {
             Require.name("a listener's topic", topic);
             Require.name("a listener's group", group);

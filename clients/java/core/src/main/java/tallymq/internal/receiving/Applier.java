@@ -42,6 +42,7 @@ final class Applier {
     private final Attempts attempts;
     private final Database database;
     private final Inbox inbox;
+    private final Participant participant;
     private final Problems problems;
     private final Map<String, Integer> lossesById = new ConcurrentHashMap<>();
 
@@ -51,12 +52,14 @@ final class Applier {
             Attempts attempts,
             Database database,
             Inbox inbox,
+            Participant participant,
             Problems problems) {
         this.options = options;
         this.listener = listener;
         this.attempts = attempts;
         this.database = database;
         this.inbox = inbox;
+        this.participant = participant;
         this.problems = problems;
     }
 
@@ -87,7 +90,9 @@ final class Applier {
         Throwable failure;
         try {
             inbox.readAhead();
-            listener.transactions().run(call.trace, transaction -> run(attempt, transaction, call, snapshotExpiry));
+            Participant.Around around = participant.prepare(call);
+            listener.transactions()
+                    .run(call.trace, transaction -> run(attempt, transaction, call, around, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
                 return new Outcome.Failed(new RejectException(ENDED_UNSEEN));
             }
@@ -104,7 +109,9 @@ final class Applier {
         return call.hasEnded() ? Outcome.timedOut() : judge(attempt, message, failure);
     }
 
-    private void run(Attempt attempt, Transaction transaction, Call call, Deadline snapshotExpiry) throws Exception {
+    private void run(
+            Attempt attempt, Transaction transaction, Call call, Participant.Around around, Deadline snapshotExpiry)
+            throws Exception {
         Received message = call.message;
         attempt.begin(transaction);
         Sql sql = database.in(transaction);
@@ -127,7 +134,7 @@ final class Applier {
         });
         limitTime(attempt, transaction, call);
         try {
-            listener.handler().handle(connection.view, message);
+            around.run(transaction, delivery -> listener.handler().handle(connection.view, delivery));
         } catch (Exception error) {
             // Some pools close a connection after a query's timeout, which is no outage.
             boolean isTimeout =

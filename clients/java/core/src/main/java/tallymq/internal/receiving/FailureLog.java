@@ -25,8 +25,7 @@ final class FailureLog {
         } else {
             Problems.LOG.log(Level.WARNING, subject + " has failed on " + message, error);
         }
-        boolean isFinal = error instanceof RejectException || message.raw().getLastAttempt();
-        if (isFinal && !(error instanceof StaleDeliveryException)) {
+        if (Outcome.makesDeadLetter(message, error)) {
             deadLetters.log(subject + " has given up " + message + ", which becomes a dead letter", error);
         }
     }

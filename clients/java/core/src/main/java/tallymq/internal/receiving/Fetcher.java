@@ -38,7 +38,7 @@ final class Fetcher {
     /** With {@code failFast}, the caller makes the first call, and so learns of a wrong topic, filter or grant. */
     void start(boolean failFast) {
         if (failFast) {
-            fetch(1, 0);
+            fetch(new Backlog.Room(1, 1), 0);
         }
         thread.start();
     }
@@ -72,7 +72,7 @@ final class Fetcher {
         }
     }
 
-    private void fetch(int count, int waitMs) {
+    private void fetch(Backlog.Room room, int waitMs) {
         if (!hasDeclared) {
             new Declarations(broker).retries(options);
             hasDeclared = true;
@@ -81,7 +81,8 @@ final class Fetcher {
                 .setTopic(options.topic())
                 .setConsumerGroup(options.group())
                 .setTags(options.tags())
-                .setMaxMessages(count)
+                .setMaxMessages(room.count())
+                .setMaxPerKey(room.perKey())
                 .setWaitMs(waitMs)
                 .setLeaseMs((int) options.lease().toMillis())
                 .setDecompress(true)

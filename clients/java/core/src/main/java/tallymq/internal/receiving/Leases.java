@@ -1,20 +1,23 @@
 package tallymq.internal.receiving;
 
+import com.google.common.collect.Lists;
 import io.grpc.MethodDescriptor;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
-import java.util.ArrayList;
 import java.util.Collection;
 import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
+import org.jspecify.annotations.Nullable;
+import tallymq.PostponeException;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
+import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Causes;
+import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Problems;
 import tallymq.v1.AckRequest;
 import tallymq.v1.BrokerGrpc;
@@ -29,21 +32,22 @@ final class Leases {
     static final int HELD_MAX = 1000;
 
     private static final int REASON_LENGTH_MAX = 1024;
-    private static final long LINGER_MS = 25;
+    private static final String CANNOT_POSTPONE =
+            "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt";
 
     private final Broker broker;
     private final Problems problems;
     private final int leaseMs;
     private final Set<String> held = ConcurrentHashMap.newKeySet();
-    private final List<String> toAcknowledge = new ArrayList<>();
+    private final Acknowledgements acknowledgements;
     private final AtomicInteger settling = new AtomicInteger();
-    private boolean isAcknowledging;
-    private long lingerMs;
+    private volatile Deadline ignoresDelaysUntil = Deadline.after(Duration.ZERO);
 
     Leases(Broker broker, Duration lease, Problems problems) {
         this.broker = broker;
         this.problems = problems;
         this.leaseMs = (int) lease.toMillis();
+        this.acknowledgements = new Acknowledgements(broker.timer(), this::sendAcknowledgements);
     }
 
     void hold(Received message) {
@@ -89,67 +93,107 @@ final class Leases {
         broker.call(BrokerGrpc.getExtendMethod(), request.build());
     }
 
-    /** Acknowledgements gather while the previous call runs, and a little longer if nothing waits for them. */
-    synchronized void acknowledge(Received message) {
-        toAcknowledge.add(message.raw().getReceipt());
-        lingerMs = message.raw().getFencingToken() != 0 || message.raw().getSuspect() ? 0 : LINGER_MS;
-        if (!isAcknowledging) {
-            scheduleAcknowledgements();
-        }
+    /** Returns whether the acknowledgement is stored, which may take a moment unless it is flushed. */
+    CompletableFuture<Boolean> acknowledge(Received message) {
+        return acknowledgements.add(message.raw().getReceipt());
     }
 
-    void fail(Received message, Throwable error) {
+    void flushAcknowledgements() {
+        acknowledgements.flush();
+    }
+
+    /** Returns the task that reports a failure. The exception is the application's code, so only the caller reads it. */
+    Runnable prepareFailure(Received message, Throwable error) {
+        if (error instanceof PostponeException postponed) {
+            Duration delay = postponed.delay();
+            return () -> postpone(message, delay);
+        }
         var request = NackRequest.newBuilder().addReceipts(message.raw().getReceipt());
         String reason = Causes.describe(error);
         if (error instanceof RejectException) {
             request.setDeadLetter(true);
             reason = FailureLog.reasonOf(error);
         } else if (error instanceof RetryLaterException retry) {
-            request.setDelayMs((int) Math.max(1, retry.delay().toMillis()));
+            request.setDelayMs(delayMs(retry.delay()));
         }
         request.setReason(reason.substring(0, Math.min(reason.length(), REASON_LENGTH_MAX)));
-        settle(BrokerGrpc.getNackMethod(), request.build(), request.getReceiptsList());
+        return () -> settle(BrokerGrpc.getNackMethod(), request.build(), request.getReceiptsList());
     }
 
-    void release(List<Received> messages) {
-        releaseReceipts(
-                messages.stream().map(message -> message.raw().getReceipt()).toList());
-    }
-
-    void releaseReceipts(List<String> receipts) {
-        if (!receipts.isEmpty()) {
-            var request = ReleaseLeaseRequest.newBuilder().addAllReceipts(receipts);
-            settle(BrokerGrpc.getReleaseMethod(), request.build(), receipts);
+    private void postpone(Received message, Duration delay) {
+        if (!ignoresDelaysUntil.hasPassed()) {
+            retryInsteadOfPostponing(message, delay);
+            return;
         }
+        var request = ReleaseLeaseRequest.newBuilder()
+                .addReceipts(message.raw().getReceipt())
+                .setDelayMs(delayMs(delay))
+                .build();
+        broker.start(BrokerGrpc.getReleaseMethod(), request)
+                .whenCompleteAsync(
+                        (reply, error) -> {
+                            if (hasName(error, "UPGRADE_UNFINISHED")) {
+                                retryInsteadOfPostponing(message, delay);
+                                return;
+                            }
+                            if (error == null && !reply.getDelayed()) {
+                                // An older server has made the message due at once, and would do so again and again.
+                                ignoresDelaysUntil = Deadline.after(Duration.ofMinutes(1));
+                            }
+                            forget(request.getReceiptsList(), error);
+                        },
+                        broker.timer());
     }
 
-    private synchronized void scheduleAcknowledgements() {
-        isAcknowledging = !toAcknowledge.isEmpty();
-        if (isAcknowledging) {
-            broker.timer().schedule(this::sendAcknowledgements, lingerMs, TimeUnit.MILLISECONDS);
+    private void retryInsteadOfPostponing(Received message, Duration delay) {
+        problems.logRarely(Level.ERROR, CANNOT_POSTPONE, message.toString());
+        prepareFailure(message, new RetryLaterException(CANNOT_POSTPONE, delay)).run();
+    }
+
+    CompletableFuture<?> release(List<Received> messages) {
+        // The last of a run goes first, because releasing a message revokes the leases of those after it.
+        return releaseReceipts(Lists.reverse(messages).stream()
+                .map(message -> message.raw().getReceipt())
+                .toList());
+    }
+
+    CompletableFuture<?> releaseReceipts(List<String> receipts) {
+        if (receipts.isEmpty()) {
+            return CompletableFuture.completedFuture(true);
         }
+        var request = ReleaseLeaseRequest.newBuilder().addAllReceipts(receipts);
+        return settle(BrokerGrpc.getReleaseMethod(), request.build(), receipts);
     }
 
-    private synchronized void sendAcknowledgements() {
-        var request = AckRequest.newBuilder().addAllReceipts(toAcknowledge).build();
-        toAcknowledge.clear();
-        // A shard without a leader must not delay the acknowledgements of the other shards for long.
-        settle(BrokerGrpc.getAckMethod(), request, request.getReceiptsList())
-                .copy()
-                .orTimeout(250, TimeUnit.MILLISECONDS)
-                .whenCompleteAsync((reply, error) -> scheduleAcknowledgements(), broker.timer());
+    private CompletableFuture<?> sendAcknowledgements(List<String> receipts) {
+        var request = AckRequest.newBuilder().addAllReceipts(receipts);
+        return settle(BrokerGrpc.getAckMethod(), request.build(), receipts);
     }
 
     private <Q> CompletableFuture<SettleReply> settle(
             MethodDescriptor<Q, SettleReply> method, Q request, List<String> receipts) {
         settling.incrementAndGet();
         return broker.start(method, request).whenComplete((reply, error) -> {
-            receipts.forEach(held::remove);
+            boolean isReleasedAlready = request instanceof ReleaseLeaseRequest && hasName(error, "LEASE_LOST");
+            forget(receipts, isReleasedAlready ? null : error);
             settling.decrementAndGet();
-            if (error != null) {
-                problems.logRarely(
-                        Level.INFO, "An outcome was not stored, so its message may come again", error.toString());
-            }
         });
+    }
+
+    private void forget(List<String> receipts, @Nullable Throwable error) {
+        receipts.forEach(held::remove);
+        if (error != null) {
+            problems.logRarely(
+                    Level.INFO, "An outcome was not stored, so its message may come again", error.toString());
+        }
+    }
+
+    private static boolean hasName(@Nullable Throwable error, String name) {
+        return error instanceof TallyException refusal && refusal.errorName().equals(name);
+    }
+
+    /** The broker takes 0 for no delay at all, or for the group's backoff. */
+    private static int delayMs(Duration delay) {
+        return (int) Math.max(1, delay.toMillis());
     }
 }

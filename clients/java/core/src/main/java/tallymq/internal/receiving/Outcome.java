@@ -1,6 +1,7 @@
 package tallymq.internal.receiving;
 
 import java.util.concurrent.TimeoutException;
+import tallymq.PostponeException;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.TallyException;
@@ -11,7 +12,7 @@ sealed interface Outcome {
     /** The handler has succeeded, or the inbox had the message. */
     record Applied() implements Outcome {}
 
-    /** The attempt counts. */
+    /** The attempt counts, unless the error is a PostponeException. */
     record Failed(Throwable error) implements Outcome {}
 
     /** The message is not at fault, and keeps its attempt. */
@@ -23,7 +24,16 @@ sealed interface Outcome {
 
     /** Returns whether the application has chosen what becomes of the message. */
     static boolean isVerdict(Throwable error) {
-        return error instanceof RejectException || error instanceof RetryLaterException;
+        return error instanceof RejectException
+                || error instanceof RetryLaterException
+                || error instanceof PostponeException;
+    }
+
+    static boolean makesDeadLetter(Received message, Throwable error) {
+        if (error instanceof PostponeException || error instanceof StaleDeliveryException) {
+            return false;
+        }
+        return error instanceof RejectException || message.lastAttempt();
     }
 
     static boolean isBrokerOutage(Throwable error) {

@@ -3,13 +3,19 @@ package tallymq.internal.receiving;
 import java.util.Map;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import org.jspecify.annotations.Nullable;
 import tallymq.Delivery;
 import tallymq.RejectException;
+import tallymq.SagaCommand;
 import tallymq.internal.tables.InboxRows.Place;
 import tallymq.v1.ReceivedMessage;
 
 /** A leased message. */
-record Received(ReceivedMessage raw) implements Delivery {
+record Received(ReceivedMessage raw, @Nullable SagaCommand saga) implements Delivery {
+    Received(ReceivedMessage raw) {
+        this(raw, null);
+    }
+
     @Override
     public String id() {
         return raw.getId();
@@ -43,6 +49,20 @@ record Received(ReceivedMessage raw) implements Delivery {
     @Override
     public int attempt() {
         return raw.getAttempt();
+    }
+
+    @Override
+    public boolean lastAttempt() {
+        return raw.getLastAttempt();
+    }
+
+    boolean isOrdered() {
+        return raw.getFencingToken() != 0;
+    }
+
+    /** Returns what the messages of one run share. Without key order, each message is a run. */
+    String runKey() {
+        return isOrdered() ? raw.getQueue() + " " + raw.getKeyHash() : raw.getReceipt();
     }
 
     void requireDecompressed() {

@@ -17,10 +17,12 @@ import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
+import tallymq.internal.common.Publisher;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
 import tallymq.internal.common.Upkeep;
 import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Schema;
 
 /** Starts and stops the listeners, and the upkeep of their tables. */
 public final class Receiver {
@@ -31,6 +33,7 @@ public final class Receiver {
     private final Settings settings;
     private final @Nullable Database database;
     private final Broker broker;
+    private final Publisher publisher;
     private final Problems problems;
     private final Gate gate;
     private final Map<String, Running> running = new ConcurrentHashMap<>();
@@ -40,10 +43,12 @@ public final class Receiver {
 
     private record Running(Fetcher fetcher, Workers workers) {}
 
-    public Receiver(Settings settings, @Nullable Database database, Broker broker, Problems problems) {
+    public Receiver(
+            Settings settings, @Nullable Database database, Broker broker, Publisher publisher, Problems problems) {
         this.settings = settings;
         this.database = database;
         this.broker = broker;
+        this.publisher = publisher;
         this.problems = problems;
         // One connection stays free, for decisions and for handlers that read through the pool.
         this.connectionsMax = database == null ? 0 : Math.max(1, database.poolSize() - 1);
@@ -70,9 +75,13 @@ public final class Receiver {
         Database database = Objects.requireNonNull(this.database);
         var inbox = new Inbox(database, listener);
         inbox.requireTables();
+        if (options.isSagaParticipant()) {
+            database.update(sql -> new Schema(sql).require("tallymq_barrier"));
+        }
         Duration keep = settings.keepInbox();
         Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);
-        var applier = new Applier(options, handling, attempts, database, inbox, problems);
+        var participant = new Participant(options, database, publisher, handling.json());
+        var applier = new Applier(options, handling, attempts, database, inbox, participant, problems);
         start(listener, applier::apply, inbox::mayBePartialOutage, attempts);
         warnOnceOfSmallPool(options);
         upkeep.repeat("Deleting old key locks", Duration.ofSeconds(10), inbox::cleanKeyLocks);
@@ -93,7 +102,7 @@ public final class Receiver {
 
     private void start(
             Listener listener, Function<Call, Outcome> applier, BooleanSupplier mayBePartialOutage, Attempts attempts) {
-        var workers = new Workers(listener, applier, mayBePartialOutage, attempts, gate, broker, problems);
+        var workers = new Workers(listener, applier, mayBePartialOutage, attempts, gate, broker, publisher, problems);
         var fetcher = new Fetcher(listener.options(), broker, workers, problems);
         fetcher.start(settings.startup().failFast());
         workers.startRenewals();

@@ -1,8 +1,10 @@
 package tallymq.internal.receiving;
 
 import java.time.Duration;
+import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Future;
 import java.util.concurrent.ScheduledExecutorService;
@@ -10,12 +12,15 @@ import java.util.concurrent.TimeUnit;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.function.Supplier;
+import java.util.stream.Collectors;
 import org.jspecify.annotations.Nullable;
+import tallymq.PostponeException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Health;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
+import tallymq.internal.common.Publisher;
 import tallymq.internal.common.Threads;
 
 /** Handles a listener's messages on its threads, and reports their outcomes. */
@@ -37,6 +42,8 @@ final class Workers {
     private final Leases leases;
     private final ParkedMessages parked;
     private final FailureLog failures;
+    private final SagaFailures sagas;
+    private final boolean leasesRuns;
     private final String activity;
     private @Nullable Future<?> renewals;
 
@@ -47,6 +54,7 @@ final class Workers {
             Attempts attempts,
             Gate gate,
             Broker broker,
+            Publisher publisher,
             Problems problems) {
         this.listener = listener;
         this.options = listener.options();
@@ -62,6 +70,9 @@ final class Workers {
         this.leases = new Leases(broker, options.lease(), problems);
         this.parked = new ParkedMessages(options, leases, timer, problems);
         this.failures = new FailureLog(options.group());
+        this.sagas = new SagaFailures(options, publisher);
+        // A crash repeats more messages of a run, which only an inbox hides.
+        this.leasesRuns = options.keyRuns() || listener.handling() instanceof Listener.InTransaction;
         this.activity = "Handling " + options.name();
     }
 
@@ -77,23 +88,25 @@ final class Workers {
     }
 
     /** Returns how many messages to fetch. */
-    int awaitRoom() throws InterruptedException {
+    Backlog.Room awaitRoom() throws InterruptedException {
         while (leases.count() >= Leases.HELD_MAX) {
             Thread.sleep(10);
         }
-        return Math.min(backlog.awaitRoom(), Leases.HELD_MAX - leases.count());
+        Backlog.Room room = backlog.awaitRoom();
+        return new Backlog.Room(Math.min(room.count(), Leases.HELD_MAX - leases.count()), room.perKey());
     }
 
     void add(List<Received> messages) {
         if (messages.isEmpty() && isIdle()) {
             problems.clear(activity);
         }
-        for (Received message : messages) {
-            leases.hold(message);
-            backlog.add(message);
-            String receipt = message.raw().getReceipt();
-            boolean isSuspect = message.raw().getSuspect();
-            threads.execute(() -> work(receipt, isSuspect));
+        messages.forEach(leases::hold);
+        var byKey = messages.stream()
+                .collect(Collectors.groupingBy(Received::runKey, LinkedHashMap::new, Collectors.toList()));
+        for (List<Received> ofKey : byKey.values()) {
+            var run = new Run(ofKey, options.lease());
+            leases.release(backlog.add(run));
+            schedule(run);
         }
     }
 
@@ -135,48 +148,66 @@ final class Workers {
         return leases.hasSettled();
     }
 
-    private void work(String receipt, boolean isSuspect) {
-        if (!backlog.isWaiting(receipt)) {
+    /** A task handles one message, so that the keys take turns at the workers. */
+    private void schedule(Run run) {
+        if (backlog.hasNext(run)) {
+            threads.execute(() -> work(run));
+        }
+    }
+
+    private void work(Run run) {
+        if (!backlog.hasNext(run)) {
             return;
         }
         Gate.Pass pass;
         try {
-            pass = gate.enter(isSuspect, listener.handling() instanceof Listener.InTransaction, options);
+            pass = gate.enter(run.isSuspect, listener.handling() instanceof Listener.InTransaction, options);
         } catch (InterruptedException byTheApplication) {
-            threads.execute(() -> work(receipt, isSuspect));
+            schedule(run);
             return;
         }
         try {
-            backlog.begin(receipt).ifPresent(this::handle);
+            backlog.begin(run).ifPresent(message -> handle(run, message));
         } finally {
-            backlog.finish(receipt);
+            backlog.finish(run);
             gate.leave(pass);
         }
+        schedule(run);
     }
 
-    private void handle(Received message) {
-        if (backlog.isOverloaded()) {
-            leases.release(List.of(message)); // Calls were abandoned after it had been fetched.
+    private void handle(Run run, Received message) {
+        // The listener is overloaded if calls were abandoned after the message had been fetched.
+        if (backlog.isOverloaded() || run.mayBeLost()) {
+            endRun(run, () -> leases.release(List.of(message)));
             return;
         }
         var call = new Call(message, listener.traces().apply(message));
-        boolean isSuspect = message.raw().getSuspect();
         try {
-            if (isSuspect) {
+            if (run.isSuspect) {
                 leases.beginAttempt(message);
             }
             long beganNanos = System.nanoTime();
-            Outcome outcome = calls.run(call, listener.interceptors().isEmpty() ? applier : this::intercept);
-            if (!park(message, outcome, Duration.ofNanos(System.nanoTime() - beganNanos))) {
-                report(call, outcome);
+            Outcome outcome = sagas.run(call, this::attempt);
+            Duration taken = Duration.ofNanos(System.nanoTime() - beganNanos);
+            if (leasesRuns && message.isOrdered() && outcome instanceof Outcome.Applied) {
+                backlog.measure(taken);
+            }
+            if (park(message, outcome, taken)) {
+                leases.release(backlog.removeRest(run));
+            } else {
+                report(run, call, outcome);
             }
         } catch (RuntimeException | Error error) {
-            report(call, new Outcome.Outage(error));
+            report(run, call, new Outcome.Outage(error));
         }
-        if (isSuspect) {
+        if (run.isSuspect) {
             // If the next suspect killed the process before this outcome is stored, both would use an attempt.
             Threads.await(() -> !leases.holds(message), Deadline.after(SUSPECT_OUTCOME_WAIT));
         }
+    }
+
+    private Outcome attempt(Call call) {
+        return calls.run(call, listener.interceptors().isEmpty() ? applier : this::intercept);
     }
 
     /** Watches the interceptors like a handler, because they too can hang, as on a lock. */
@@ -203,20 +234,35 @@ final class Workers {
                 && parked.park(message, outage.error(), tried);
     }
 
-    private void report(Call call, Outcome outcome) {
+    private void report(Run run, Call call, Outcome outcome) {
         Received message = call.message;
         if (outcome instanceof Outcome.Outage outage) {
             backlog.pause(OUTAGE_PAUSE);
-            leases.release(List.of(message));
+            endRun(run, () -> leases.release(List.of(message)));
             problems.report(activity, outage.error());
             return;
         }
         problems.clear(activity);
         if (outcome instanceof Outcome.Failed failed) {
-            leases.fail(message, failed.error());
-            call.trace.logFailure(failed.error(), () -> failures.log(message, failed.error()));
-        } else {
-            leases.acknowledge(message);
+            endRun(run, leases.prepareFailure(message, failed.error()));
+            if (!(failed.error() instanceof PostponeException)) {
+                call.trace.logFailure(failed.error(), () -> failures.log(message, failed.error()));
+            }
+            return;
         }
+        run.addAcknowledgement(leases.acknowledge(message));
+        if (run.isSuspect || (message.isOrdered() && !backlog.hasNext(run))) {
+            leases.flushAcknowledgements();
+        }
+    }
+
+    /**
+     * Gives a run's later messages back, and settles the current one once the earlier ones are acknowledged. Until then
+     * it does not hold its key's lock, so the broker would forget its attempt and its delay.
+     */
+    private void endRun(Run run, Runnable settle) {
+        leases.flushAcknowledgements();
+        CompletableFuture.allOf(run.acknowledged(), leases.release(backlog.removeRest(run)))
+                .whenComplete((done, error) -> settle.run());
     }
 }

@@ -1,0 +1,89 @@
+package tallymq.internal.receiving;
+
+import java.util.List;
+import java.util.Objects;
+import tallymq.RejectException;
+import tallymq.SagaCommand.Phase;
+import tallymq.TallyClient;
+import tallymq.internal.common.Encoded;
+import tallymq.internal.common.Listener;
+import tallymq.internal.common.Publisher;
+import tallymq.internal.common.Transaction;
+import tallymq.internal.receiving.SagaProtocol.Command;
+import tallymq.internal.tables.Barriers;
+import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Sql;
+
+/** Answers a saga's commands. The barrier, the handler's effect, the inbox row and the reply commit together. */
+record Participant(Listener.Options options, Database database, Publisher publisher, TallyClient.JsonWriter json) {
+    /** Runs in place of the handler, in its transaction. */
+    interface Around {
+        void run(Transaction transaction, TallyClient.PlainHandler handler) throws Exception;
+    }
+
+    /** Precedes a call's transaction. Any message but a participant's command goes straight to the handler. */
+    Around prepare(Call call) {
+        if (!options.isSagaParticipant() || !SagaProtocol.isCommand(call.message, options.group())) {
+            return (transaction, handler) -> handler.handle(call.message);
+        }
+        Command command = SagaProtocol.parse(call.message);
+        // On MySQL a plain read would take the handler's snapshot, and a locking read would lock the gap into which
+        // new steps are inserted. So the handler relies on this early read, and the exact check follows it.
+        String earlyWatermark =
+                database.isPostgres() ? "" : database.query(sql -> barriers(sql).watermark());
+        return (transaction, handler) -> {
+            Barriers.Row row = move(barriers(database.in(transaction)), command, earlyWatermark, call, handler);
+            Encoded reply = SagaProtocol.reply(call.message, command, row.state(), row.detail());
+            transaction.publishing(() -> publisher.publish(transaction, List.of(reply)));
+        };
+    }
+
+    /** Moves the step's barrier, calls the handler if that is due, and returns what to reply. */
+    private Barriers.Row move(
+            Barriers barriers, Command command, String earlyWatermark, Call call, TallyClient.PlainHandler handler)
+            throws Exception {
+        String state = call.declineReason != null ? "declined" : stateAfter(command.phase());
+        boolean isAction = command.phase() == Phase.ACTION;
+        boolean isNew = command.phase() != Phase.CONFIRMATION && barriers.insert(command.step(), state);
+        if (isNew) {
+            requireUnpruned(command, database.isPostgres() ? barriers.watermark() : earlyWatermark);
+        } else if (isAction || !barriers.leaveDone(command.step(), state)) {
+            return barriers.read(command.step())
+                    .orElseThrow(() -> new RejectException("This database has no record of the step's action."));
+        }
+        boolean hasOvertakenAction = isNew && !isAction;
+        String detail = SagaCall.NO_RESULT;
+        if (call.declineReason != null) {
+            detail = SagaProtocol.reasonToJson(call.declineReason);
+        } else if (!hasOvertakenAction) {
+            var saga = new SagaCall(command.id(), command.name(), command.phase(), command.results(), json);
+            handler.handle(new Received(call.message.raw(), saga));
+            detail = Objects.requireNonNull(saga.result().get());
+        }
+        if (!detail.equals(SagaCall.NO_RESULT)) {
+            barriers.setDetail(command.step(), detail);
+        }
+        if (isNew && !database.isPostgres()) {
+            requireUnpruned(command, barriers.watermark());
+        }
+        return new Barriers.Row(state, detail);
+    }
+
+    private Barriers barriers(Sql sql) {
+        return new Barriers(sql, options.group(), options.topic());
+    }
+
+    private static String stateAfter(Phase phase) {
+        return switch (phase) {
+            case ACTION -> "done";
+            case COMPENSATION -> "compensated";
+            case CONFIRMATION -> "confirmed";
+        };
+    }
+
+    private static void requireUnpruned(Command command, String watermark) {
+        if (command.step().compareTo(watermark) < 0) {
+            throw new RejectException("barrier pruned: it is unknown whether the step " + command.step() + " has run");
+        }
+    }
+}
