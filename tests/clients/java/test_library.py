@@ -7,6 +7,7 @@ import statistics
 import subprocess
 import sys
 import zipfile
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from importlib.metadata import version
 from pathlib import Path
@@ -17,6 +18,7 @@ import xxhash
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
+from tests.compatibility.releases import VERSION_0_6, export
 from tests.support import java, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.forks import run_cli
@@ -32,7 +34,7 @@ HOSTS = java.PROGRAMS / "src/main/resources/hosts"
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1) as made:
+    with Cluster.create(tmp_path_factory.mktemp("node"), node_count=1, settings={"shards": 2}) as made:
         made.start()
         yield made
 
@@ -51,7 +53,7 @@ def compile_guide(boot, folder):
     toolchains.run(folder, "javac", *options, "-cp", java.programs_path(boot), "GuideTest.java")
 
 
-def assert_junit_passes(boot, classes, cluster, server, more_classes=None, **variables):
+def assert_junit_passes(boot, classes, cluster, server, more_classes=None, filters=(), **variables):
     path = (f"{more_classes}:" if more_classes else "") + java.programs_path(boot)
     _, *launcher = java.command(path, "org.junit.platform.console.ConsoleLauncher")
     arguments = [f"-Djdk.net.hosts.file={HOSTS}", *launcher]
@@ -61,31 +63,37 @@ def assert_junit_passes(boot, classes, cluster, server, more_classes=None, **var
         "TEST_DATABASE": java.jdbc_url(server),
         "TEST_CLI": str(Path(sys.executable).with_name("tallymq")),
     }
-    options = ["execute", "--fail-if-no-tests", "--disable-ansi-colors", *selection]
+    options = ["execute", "--fail-if-no-tests", "--disable-ansi-colors", *selection, *filters]
     assert " 0 tests failed" in toolchains.run(java.PROGRAMS, "java", *arguments, *options, **environment, **variables)
 
 
 @pytest.mark.parametrize(
-    ("boot", "database"),
+    ("boot", "database", "tags"),
     [
-        (java.BOOT_4, Postgres),
-        (java.BOOT_3, MariaDb),
-        pytest.param(java.BOOT_3, Postgres, marks=pytest.mark.soak),
-        pytest.param(java.BOOT_4, MariaDb, marks=pytest.mark.soak),
-        pytest.param(java.BOOT_4, MySql, marks=[pytest.mark.soak, pytest.mark.needs_mysql]),
+        (java.BOOT_4, Postgres, ""),
+        (java.BOOT_3, MariaDb, "!any-platform"),
+        pytest.param(java.BOOT_3, MariaDb, "", marks=pytest.mark.soak),
+        pytest.param(java.BOOT_3, Postgres, "", marks=pytest.mark.soak),
+        pytest.param(java.BOOT_4, MariaDb, "", marks=pytest.mark.soak),
+        pytest.param(java.BOOT_4, MySql, "", marks=[pytest.mark.soak, pytest.mark.needs_mysql]),
     ],
 )
-def test_the_situations_and_the_starter(cluster, boot, database, tmp_path):
-    classes = "Situations Starter Listener Aspect Pools Faults Mistakes Tenant Production"
+def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path):
+    # The tests mostly wait for timers, so two JVMs run side by side. Each drops tables, and so has its own database.
+    classes = "Starter Listener Aspect Pools Mistakes Tenant Production"
+    other_classes = "Commit Situations Faults Saga"
     if boot == java.BOOT_4:
         # These do not depend on the database. Maven has run the first two under Boot 3.
-        classes += " TestMode Interceptor Sending"
+        other_classes += " TestMode Interceptor Sending"
     if (boot, database) == (java.BOOT_4, Postgres):
-        classes += " Guide"  # Only once, because its topics have fixed names.
+        other_classes += " Guide"  # Only once, because its topics have fixed names.
         compile_guide(boot, tmp_path)
+    filters = [f"--include-tag={tags}"] if tags else []
     with database() as server, server.connect() as db, db.cursor() as cursor:
-        assert_junit_passes(boot, "Commit", cluster, server)
-        assert_junit_passes(boot, classes, cluster, server, more_classes=tmp_path)
+        with database() as other_server, ThreadPoolExecutor() as threads:
+            other = threads.submit(assert_junit_passes, boot, other_classes, cluster, other_server, tmp_path, filters)
+            assert_junit_passes(boot, classes, cluster, server, filters=filters)
+            other.result()
         # Python can answer the checks of Java only if both name the database alike.
         stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
         cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")
@@ -101,6 +109,15 @@ def test_the_situations_and_the_starter(cluster, boot, database, tmp_path):
 def test_aspects_work_before_spring_had_savepoint_callbacks(cluster):
     with Postgres() as server:
         assert_junit_passes(java.BOOT_3, "Aspect", cluster, server, more_classes=java.spring_path("3.3.13"))
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("node_count", [1, 3])
+def test_postponing_and_runs_with_an_older_node(node_count, tmp_path):
+    with Cluster.create(tmp_path / "nodes", node_count) as older, Postgres() as server:
+        older.nodes[-1].environment = export(VERSION_0_6, tmp_path / "release")
+        older.start()
+        assert_junit_passes(java.BOOT_4, "OlderCluster", older, server)
 
 
 @pytest.mark.soak

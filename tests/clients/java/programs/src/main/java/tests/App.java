@@ -27,6 +27,10 @@ import programs.Services;
 import tallymq.Delivery;
 import tallymq.Message;
 import tallymq.Tally;
+import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Settings;
+import tallymq.shaded.v1.AdminGrpc;
+import tallymq.shaded.v1.BrowseDeadLettersRequest;
 import tallymq.spring.TallyListener;
 
 /** An application with its own service name and key-ordered topic, on the servers that pytest has started. */
@@ -108,6 +112,20 @@ final class App implements AutoCloseable {
             bodies.append(new String(next().body(), UTF_8));
         }
         return bodies.substring(0, bodies.length() - 1);
+    }
+
+    /** Asks the broker itself, because starting the command line takes longer than most tests. */
+    String deadLetterReasons() {
+        var request = BrowseDeadLettersRequest.newBuilder().setGroup(name).setTopic(name).setUnchecked(true);
+        var reasons = new StringBuilder();
+        try (var broker = new Broker(new Settings.Cluster(List.of(NODES.split(",")), null, null, WAIT, false))) {
+            do {
+                var page = broker.call(AdminGrpc.getBrowseDeadLettersMethod(), request.build());
+                page.getDeadLettersList().forEach(dead -> reasons.append(dead.getReason()).append('\n'));
+                request.setAfter(page.getNext());
+            } while (!request.getAfter().isEmpty());
+        }
+        return reasons.toString();
     }
 
     String health() {

@@ -258,6 +258,7 @@ class AspectTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void tenMessagesAMinuteAreReportedIfAllTheirTriesAreRolledBack() throws Exception {
         try (App app = new App().start(FanOut.class, Noting.class, ListenerTest.Calls.class)) {

@@ -1,6 +1,5 @@
 package tests;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
@@ -290,7 +289,7 @@ class CommitTest {
         app.start();
         if (kind.equals("plain")) {
             client = TallyClient.builder(app.name, app.db.getDataSource()).nodes(App.NODES).build();
-            client.listen(Subscription.to(app.name), this::handle);
+            client.listen(Subscription.to(app.name).retries(0, Duration.ofMillis(10), Duration.ZERO), this::handle);
         }
     }
 
@@ -329,8 +328,7 @@ class CommitTest {
 
     private void assertDeadLetter(int rows, TallyClient.Work<Exception> work) throws Exception {
         assertRows(rows, work);
-        Process list = App.cli("dead-letter", "list", app.name, app.name, "-o", "json");
-        assertThat(list.getInputStream()).asString(UTF_8).contains("without the inbox row");
+        assertThat(app.deadLetterReasons()).contains("without the inbox row");
     }
 
     private void assertRows(int rows, TallyClient.Work<Exception> work) throws Exception {
@@ -372,6 +370,7 @@ class CommitTest {
             rival.setAutoCommit(false);
             if (App.ON_POSTGRES) {
                 execute(rival, "SET deadlock_timeout = '1h'");
+                execute(connection, "SET LOCAL deadlock_timeout = '10ms'");
             }
             for (int id = 1; id < 50; id++) {
                 execute(rival, insert + "(" + id + ")");

@@ -77,6 +77,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void unreadableMarkersAreReportedAndReadLater() throws Exception {
         try (App app = new App(pool, false).start(App.Collector.class)) {
@@ -91,6 +92,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void anInterruptedThreadsCloseSendsTheLastDecisions() throws Exception {
         try (App app = new App().start(App.Collector.class)) {
@@ -103,6 +105,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void everyCloseWaitsForDecisionsUntilTheShutdownTimeout() throws Exception {
         try (App app = new App().start(App.Collector.class);
@@ -125,6 +128,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aConflictIsNotRetriedAfterTheClose() throws Exception {
         var closed = new CompletableFuture<Boolean>();
@@ -225,6 +229,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aHandlerWithoutATransactionTimesOutAndNeedsNoDatabase() throws Exception {
         try (App app = new App().start();
@@ -242,6 +247,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aStuckHandlerIsNamedInTheLog() throws Exception {
         try (var logs = new Logs();
@@ -254,6 +260,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aBadTokenIsNamedButNotShown() {
         try (App app = new App().start()) {
@@ -265,6 +272,7 @@ class FaultsTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void anOutageInAnotherTransactionOfTheHandlerUsesNoAttempt() throws Exception {
         var isDown = new AtomicBoolean(true);

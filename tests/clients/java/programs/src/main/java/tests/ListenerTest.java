@@ -1,11 +1,12 @@
 package tests;
 
-import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
 
 import ch.qos.logback.classic.spi.ThrowableProxyUtil;
+import io.micrometer.observation.Observation;
+import io.micrometer.observation.ObservationRegistry;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.time.Duration;
@@ -32,6 +33,7 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 import programs.Services;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
+import tallymq.PostponeException;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.Tally;
@@ -70,8 +72,7 @@ class ListenerTest {
             app.send(app.message(List.of(Map.of("due", "secret"))).withTag("wanted"));
             app.send(app.message(lines).withTag("wanted"));
             assertThat(next(app)).isEqualTo(lines);
-            Process list = App.cli("dead-letter", "list", app.name, app.name, "-o", "json");
-            assertThat(list.getInputStream()).asString(UTF_8).contains("cannot be read as", "Unrecognized token");
+            assertThat(app.deadLetterReasons()).contains("cannot be read as", "Unrecognized token");
             App.await("both dead letters", () -> logs.errors().size() == 2);
             assertThat(logs.has("has rejected", "InvalidFormatException at $[0].due")).isTrue();
             assertThat(logs.events())
@@ -85,6 +86,7 @@ class ListenerTest {
         void receive(String body) {}
     }
 
+    @AnyPlatform
     @Test
     void aChangeOfTagsIsExplained() throws Exception {
         try (var logs = new Logs();
@@ -100,6 +102,7 @@ class ListenerTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aProcessWithoutListenersStillPublishes() throws Exception {
         try (App receiving = new App().start(App.Collector.class);
@@ -119,6 +122,7 @@ class ListenerTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aListenerWithoutATransactionHoldsNoConnectionAndIsRetried() throws Exception {
         try (App app = new App("tallymq.listener.min-backoff=10ms").start(Calls.class, Mailing.class)) {
@@ -145,12 +149,16 @@ class ListenerTest {
             if (how.equals("conflict") && !hasFailed.getAndSet(true)) {
                 throw new SQLException("could not serialize", "40001");
             }
+            if (how.equals("postpone") && !hasFailed.getAndSet(true)) {
+                throw new PostponeException(Duration.ZERO);
+            }
             if (how.equals("hang") && !hasFailed.getAndSet(true)) {
                 new CountDownLatch(1).await();
             }
         }
     }
 
+    @AnyPlatform
     @Test
     void aRetryChoosesItsDelayAndAConflictUsesNoAttempt() throws Exception {
         try (App app = new App("tallymq.listener.min-backoff=1h", "tallymq.listener.max-backoff=1h")
@@ -161,6 +169,7 @@ class ListenerTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void tenDeadLettersAMinuteAreLoggedAsErrors() throws Exception {
         var logs = new Logs();
@@ -192,6 +201,7 @@ class ListenerTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aStuckInterceptorIsNamedInTheLogAndInterruptedByAStop() throws Exception {
         var interrupts = new LinkedBlockingQueue<Throwable>();
@@ -239,6 +249,54 @@ class ListenerTest {
         }
     }
 
+    static class Exporting extends Recording {
+        @Autowired
+        Situations.Scopes in;
+
+        @TallyListener(topic = "${topic}", maxAttempts = 2)
+        void receive(Delivery delivery) throws Exception {
+            String insert = "INSERT INTO " + delivery.topic() + " VALUES (?)";
+            try {
+                in.nested(() -> {
+                    db.update(insert, "half done");
+                    in.required(() -> db.execute("SELECT * FROM missing"));
+                });
+            } catch (RuntimeException error) {
+                if (!delivery.lastAttempt()) {
+                    throw error;
+                }
+                db.update(insert, "failed " + delivery.attempt());
+            }
+        }
+    }
+
+    @Test
+    void theLastAttemptMarksAJobAsFailedAfterANestedTransaction() throws Exception {
+        try (App app = new App("tallymq.listener.min-backoff=10ms")) {
+            app.db.execute("CREATE TABLE " + app.name + " (state VARCHAR(10))");
+            app.start(Calls.class, Situations.Scopes.class, Exporting.class).send(app.message("A"));
+            String query = "SELECT state FROM " + app.name;
+            App.await("the mark", () -> !app.db.queryForList(query).isEmpty());
+            assertThat(app.db.queryForList(query, String.class)).containsExactly("failed 2");
+        }
+    }
+
+    @AnyPlatform
+    @Test
+    void postponingIsNoFailureInTheLogOrInAnObservation() throws Exception {
+        var observed = new LinkedBlockingQueue<Observation.Context>();
+        var registry = ObservationRegistry.create();
+        registry.observationConfig().observationHandler(observed::add);
+        try (var logs = new Logs();
+                App app = new App("tallymq.listener.concurrency=1")) {
+            app.context.registerBean(ObservationRegistry.class, () -> registry);
+            app.start(Calls.class, Failing.class).send(app.message("postpone"));
+            expect(app, "postpone1", "postpone1");
+            assertThat(observed).hasSize(3).allMatch(context -> context.getError() == null);
+            assertThat(logs.has(app.name, "attempt 1")).isFalse();
+        }
+    }
+
     static class Forwarding extends Recording {
         @Autowired
         Tally tally;
@@ -250,6 +308,7 @@ class ListenerTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aPublishThatTheBrokerPutsOffUsesNoAttempt() throws Exception {
         try (App next = new App().start();
@@ -326,13 +385,18 @@ class ListenerTest {
         public void receive(String body, String key) {}
     }
 
+    static class PlainStep {
+        @TallyListener(topic = "${topic}", transactional = false, sagaParticipant = true)
+        public void receive(String body) {}
+    }
+
     static class Rivals extends Typed {
         @TallyListener(topic = "${topic}")
         public void another(String body) {}
     }
 
     @ParameterizedTest
-    @ValueSource(classes = {OwnTransaction.class, OtherThread.class, TwoPayloads.class, Rivals.class})
+    @ValueSource(classes = {OwnTransaction.class, OtherThread.class, TwoPayloads.class, PlainStep.class, Rivals.class})
     void anUnsafeListenerStopsTheStart(Class<?> bean) {
         assertThatThrownBy(() -> new App().start(Calls.class, bean))
                 .hasStackTraceContaining("the listener tests.ListenerTest$");

@@ -74,6 +74,7 @@ class ProductionTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aTransactionsTimeoutLetsNoAttemptsOverlap() throws Exception {
         try (App app = new App("tallymq.listener.min-backoff=10ms")) {
@@ -84,6 +85,7 @@ class ProductionTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aStartThatDoesNotWaitForAWorkingBrokerIsHealthy() {
         try (App first = new App().start();
@@ -104,6 +106,7 @@ class ProductionTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void theTimeLimitAppliesWithoutADatabase() throws Exception {
         try (App app = new App(null, false, "tallymq.mode=no-database", "tallymq.listener.timeout=100ms")) {
@@ -127,6 +130,7 @@ class ProductionTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aRetryPolicyKeepsTheStoredValuesThatItLeavesOut() throws Exception {
         try (App first = new App("tallymq.listener.max-attempts=1").start(Refusing.class)) {

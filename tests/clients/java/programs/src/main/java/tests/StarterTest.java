@@ -103,6 +103,7 @@ class StarterTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aTopicWithAnotherOrderStopsTheStart() {
         try (App first = new App().start()) {
@@ -111,6 +112,7 @@ class StarterTest {
         }
     }
 
+    @AnyPlatform
     @Test
     void aDeadNodeIsAvoidedOrReported() throws Exception {
         try (var reserved = new Socket()) {
