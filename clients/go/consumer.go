@@ -42,10 +42,12 @@ type leased struct {
 // work is a message that the consumer holds.
 type work struct {
 	leased
-	batch    *pb.Delivery
-	size     int
-	reporter *reporter
-	status   atomic.Pointer[workStatus]
+	batch        *pb.Delivery
+	size         int
+	run          *keyRun
+	fencingToken uint64
+	reporter     *reporter
+	status       atomic.Pointer[workStatus]
 	// ctx has the trace of the latest attempt, and span is nil between attempts. Only the worker uses them.
 	ctx  context.Context
 	span tracing.Span
@@ -56,7 +58,7 @@ type work struct {
 
 // consumer receives one topic for one group, and runs its handler.
 //
-// It leases one message of a key at a time, so the broker alone keeps the keys in order.
+// The broker leases a key to one consumer at a time, and a keyRun keeps the order within such a lease.
 type consumer struct {
 	client   *Client
 	topic    string
@@ -68,20 +70,21 @@ type consumer struct {
 	watchdog *watchdog
 
 	deadLetters minuteCounter
+	sagaWarning sync.Once
 
 	// stopping ends when the shutdown begins, handling when running handlers must give up, and reporting when the last
 	// outcomes have been sent.
 	stopping, handling, reporting context.Context
 	workers, reporters            sync.WaitGroup
 
-	mu           sync.Mutex
-	held         map[leased]*work
-	waiting      []*work
-	waitingBytes int
-	active       map[*work]struct{} // the messages that have a worker
-	hasJoined    bool
-	refusedAt    time.Time // when a subscription was last refused
-	lastStart    time.Time // when a worker last took a message
+	mu         sync.Mutex
+	held       map[leased]*work
+	backlog    backlog
+	runSizeMax int
+	active     map[*work]struct{} // the messages that have a worker
+	hasJoined  bool
+	refusedAt  time.Time // when a subscription was last refused
+	lastStart  time.Time // when a worker last took a message
 	// duration is a moving average of the handler's run time.
 	duration time.Duration
 	// abandoned has the leases that were partly given back because they had not arrived, with the time.
@@ -98,6 +101,9 @@ func (c *Client) Consume(ctx context.Context, topic string, options HandlerOptio
 	options, err := options.complete(c, topic, handler)
 	if err != nil {
 		return err
+	}
+	if options.SagaParticipant {
+		return errors.New("tallymq: HandlerOptions.SagaParticipant needs a database for the saga's barriers; use Store.Handle")
 	}
 	watchdog := newWatchdog(options)
 	handle := func(ctx context.Context, m *Delivery) error {
@@ -137,6 +143,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
 		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
 		streams: map[*subscription]struct{}{}, active: map[*work]struct{}{}, watchdog: watchdog,
+		backlog: backlog{byKey: map[uint64]*keyRun{}}, runSizeMax: keyRunMax,
 	}
 	c.parts.Store(k, nil)
 	defer c.parts.Delete(k)
@@ -190,16 +197,14 @@ func (k *consumer) logRarely(level slog.Level, message string, err error) {
 
 // dispatch starts the waiting messages for which there are workers. The caller holds k.mu.
 func (k *consumer) dispatch() {
-	for len(k.waiting) > 0 && len(k.active) < k.options.Workers && k.stopping.Err() == nil {
-		w := k.waiting[0]
-		k.waiting[0], k.waiting = nil, k.waiting[1:]
-		k.waitingBytes -= w.size
+	for len(k.backlog.ready) > 0 && len(k.active) < k.options.Workers && k.stopping.Err() == nil {
+		w := k.backlog.take()
 		k.active[w] = struct{}{}
 		k.lastStart = time.Now()
 		k.workers.Go(func() { k.process(w) })
 	}
 	for s := range k.streams {
-		if k.owesCredit(s) {
+		if k.owesGrant(s) {
 			signal(s.wake)
 		}
 	}
@@ -211,13 +216,11 @@ func (k *consumer) isStalled() bool {
 	return len(k.active) == k.options.Workers && time.Since(k.lastStart) > k.options.Lease
 }
 
-// giveBackWaiting gives back the messages that no worker has taken. The caller holds k.mu.
+// giveBackWaiting gives back the runs that have no worker. The caller holds k.mu.
 func (k *consumer) giveBackWaiting() {
-	for _, w := range k.waiting {
-		k.settle(w, errGiveBack)
+	for len(k.backlog.ready) > 0 {
+		k.finish(k.backlog.take(), errGiveBack)
 	}
-	k.waiting = nil
-	k.waitingBytes = 0
 }
 
 // process handles a message and reports the outcome.
@@ -229,7 +232,7 @@ func (k *consumer) process(w *work) {
 	defer func() {
 		k.mu.Lock()
 		isDead := w.makesDeadLetter(err)
-		k.settle(w, err)
+		k.finish(w, err)
 		k.mu.Unlock()
 		if isDead {
 			k.logDeadLetter(w, err)
@@ -295,6 +298,8 @@ func (k *consumer) attempt(w *work) error {
 	}
 	m, err := k.client.deliveryOf(w.batch, int(w.offset-w.batch.FirstOffset), k.options.Group)
 	m.work = w
+	m.FencingToken = w.fencingToken
+	k.warnOfCommand(m)
 	k.startProcessing(w, m)
 	if err != nil {
 		err = Reject(err)
@@ -324,12 +329,23 @@ func (k *consumer) attempt(w *work) error {
 		return errGiveBack
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
+	case verdictOf(err).keepsAttempt:
 	case isBrokerOutage(err):
 		return &outage{cause: err}
 	default:
 		k.log.WarnContext(w.ctx, "tallymq: a message failed", "id", m.ID, "attempt", m.Attempt, "error", err)
 	}
 	return err
+}
+
+// warnOfCommand warns once if a saga waits for a handler that is no participant.
+func (k *consumer) warnOfCommand(m *Delivery) {
+	if !k.options.SagaParticipant && m.isCommand() {
+		k.sagaWarning.Do(func() {
+			k.log.Warn("tallymq: a handler got a saga's command, and the saga waits for a reply; unless the handler " +
+				"replies by itself, set HandlerOptions.SagaParticipant in Store.Handle")
+		})
+	}
 }
 
 // confirmLease returns nil if the handler may begin. It extends the lease first in two cases. For a suspect, that makes
@@ -346,7 +362,7 @@ func (k *consumer) confirmLease(w *work) error {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if w.isLost || k.stopping.Err() != nil {
+	if w.isLost || w.run.isCancelled || k.stopping.Err() != nil {
 		return errGiveBack
 	}
 	return nil
@@ -364,7 +380,11 @@ func (k *consumer) settle(w *work, err error) {
 	if k.held[w.leased] == w {
 		delete(k.held, w.leased)
 	}
-	if !w.isLost {
+	switch {
+	case w.isLost:
+	case err == nil:
+		w.reporter.addDone(w)
+	default:
 		w.reporter.add(w.leased, err)
 	}
 }

@@ -31,11 +31,11 @@ func (c *minuteCounter) add(now time.Time) int {
 
 // makesDeadLetter reports whether an outcome makes the message a dead letter. The caller holds consumer.mu.
 func (w *work) makesDeadLetter(err error) bool {
-	if err == nil || w.isLost || errors.Is(err, errStale) || errors.Is(err, errGiveBack) {
+	decided := verdictOf(err)
+	if err == nil || decided.keepsAttempt || w.isLost || errors.Is(err, errStale) || errors.Is(err, errGiveBack) {
 		return false
 	}
-	var decided *verdict
-	return w.batch.LastAttempt || errors.As(err, &decided) && decided.deadLetter
+	return w.batch.LastAttempt || decided.deadLetter
 }
 
 func (k *consumer) logDeadLetter(w *work, err error) {

@@ -24,6 +24,9 @@ type Delivery struct {
 	ID ID
 	// Attempt counts the group's deliveries of the message, including this one, and without those that were refunded.
 	Attempt int
+	// LastAttempt is true if a failure makes the message a dead letter, by the group's retry policy at this delivery.
+	// Nodes before 0.6.0 never set it.
+	LastAttempt bool
 	// Queue and Offset say where the message is stored.
 	Queue  int
 	Offset uint64
@@ -32,6 +35,8 @@ type Delivery struct {
 	// FencingToken grows with every delivery of the key on a topic that is ordered by key, and is otherwise 0. A store
 	// checks it. Without one, keep the highest token of each key, and ignore deliveries with a lower one.
 	FencingToken uint64
+	// Saga is nil unless the handler is a participant, and a saga asks its group to answer this message.
+	Saga *SagaCommand
 
 	work   *work // nil in the copy that a handler gets
 	batch  *pb.Delivery
@@ -43,19 +48,18 @@ type Delivery struct {
 	// repairMs is not 0 if the group may have handled the message before, at or after that time.
 	repairMs int64
 	skipHeld bool
+	// participation is set for a saga's command, except in the copy that a handler gets.
+	participation *participation
 }
 
-// deliveryOf returns a record of a batch. It fails if the body cannot be decompressed.
+// deliveryOf returns a record of a batch, without its fencing token. It fails if the body cannot be decompressed.
 func (c *Client) deliveryOf(batch *pb.Delivery, number int, group string) (*Delivery, error) {
 	record := batch.Records.Records[number]
 	message, err := c.messageOf(batch.Topic, record)
 	m := &Delivery{
-		Message: message, ID: idOfRecord(batch, number), Attempt: int(batch.Attempt),
+		Message: message, ID: idOfRecord(batch, number), Attempt: int(batch.Attempt), LastAttempt: batch.LastAttempt,
 		Queue: int(batch.Queue), Offset: batch.FirstOffset + uint64(number), VisibleAt: time.UnixMilli(batch.VisibleTimeMs),
 		batch: batch, number: number, group: group,
-	}
-	if batch.OrderedByKey {
-		m.FencingToken = batch.Lease
 	}
 	m.outboxID, m.isDerived = outboxID(batch.Topic, record)
 	m.inboxID, m.outboxID = inboxID(m.ID.String(), batch.ReplayEpoch), inboxID(m.outboxID, batch.ReplayEpoch)
@@ -114,6 +118,13 @@ type HandlerOptions struct {
 	Retry RetryPolicy
 	// Isolation is the level of the handler's transaction. The default is the connection's. Only Store.Handle uses it.
 	Isolation sql.IsolationLevel
+	// KeyRuns lets Client.Consume lease up to 128 messages of a key at once, so that a busy key drains at the handler's
+	// speed. They are still handled in order, but a crash may repeat several of them. Store.Handle always does this.
+	KeyRuns bool
+	// SagaParticipant makes the handler answer the sagas that name its group and topic as an action, a compensation or a
+	// confirmation. Late and repeated commands never reach it, and other messages are handled as usual. It needs
+	// Store.Handle. See Delivery.Saga, Decline and Out.SetSagaResult.
+	SagaParticipant bool
 }
 
 // complete validates the options and fills in the defaults.

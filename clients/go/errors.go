@@ -115,33 +115,3 @@ func unavailable(cause error) error {
 func unknownOutcome(cause error) error {
 	return fmt.Errorf("%w: %w", ErrOutcomeUnknown, cause)
 }
-
-// verdict is a handler's decision about its message.
-type verdict struct {
-	cause      error
-	delay      time.Duration
-	deadLetter bool
-}
-
-func (v *verdict) Error() string {
-	if v.cause == nil {
-		return "the handler gave no reason"
-	}
-	return v.cause.Error()
-}
-
-func (v *verdict) Unwrap() error { return v.cause }
-
-// Verdict shows the decision to package tallytest.
-func (v *verdict) Verdict() (deadLetter bool, delay time.Duration) { return v.deadLetter, v.delay }
-
-// Reject returns an error with which a handler makes its message a dead letter at once.
-func Reject(cause error) error {
-	return &verdict{cause: cause, deadLetter: true}
-}
-
-// RetryAfter returns an error with which a handler fails the attempt, and asks for the next one after a delay of at
-// most a day.
-func RetryAfter(delay time.Duration, cause error) error {
-	return &verdict{cause: cause, delay: min(max(delay, 0), 24*time.Hour)}
-}

@@ -34,8 +34,8 @@ var (
 // are sent if that transaction commits.
 //
 // If it returns nil, the transaction commits, and the group never applies the message again. If it returns an error
-// or panics, the transaction rolls back and the attempt fails; see Reject and RetryAfter. It may run several times
-// for one message, so effects outside tx and out can repeat.
+// or panics, the transaction rolls back and the attempt fails; see Reject, RetryAfter and Postpone. It may run several
+// times for one message, so effects outside tx and out can repeat.
 type Handler[Tx any] func(ctx context.Context, tx Tx, m *Delivery, out *Out) error
 
 // inHandler is the key under which a handler's context has the handler's *database.
@@ -57,8 +57,16 @@ type inbox[Tx any] struct {
 	horizonsRead time.Time
 }
 
-// handle applies a message unless the inbox has it. After a deadlock or a serialization failure it tries again.
+// handle makes one attempt at a message.
 func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
+	if in.options.SagaParticipant && m.isCommand() {
+		return in.participate(ctx, m)
+	}
+	return in.apply(ctx, m)
+}
+
+// apply applies a message unless the inbox has it. After a deadlock or a serialization failure it tries again.
+func (in *inbox[Tx]) apply(ctx context.Context, m *Delivery) error {
 	ctx = context.WithValue(ctx, inHandler{}, in.store.db)
 	for retries := 0; ; retries++ {
 		err := in.try(ctx, m, in.options.Isolation, true)
@@ -103,11 +111,6 @@ func (in *inbox[Tx]) checkWatermark(ctx context.Context, conn tables.Conn, m *De
 	return err
 }
 
-func isVerdict(err error) bool {
-	var decided *verdict
-	return errors.As(err, &decided)
-}
-
 // try runs one transaction. It returns an *outage for a failure that is not the message's fault.
 //
 // On MySQL, reading the horizons takes the snapshot that the handler would then read from. So with mayRestart it
@@ -143,17 +146,12 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 		return err
 	}
 
-	// Each run gets its own copy of the message, in case the handler changes it.
-	own, err := in.store.client.deliveryOf(m.batch, m.number, m.group)
-	if err != nil {
-		return err
+	callHandler := func() error { return in.callHandler(ctx, t, holder, m, out) }
+	if m.participation == nil {
+		err = callHandler()
+	} else {
+		err = m.participation.answer(ctx, t.conn, out, callHandler)
 	}
-	m.work.noteCall()
-	err = in.watchdog.call(ctx, func(ctx context.Context) error {
-		deadlocks.noteCall(holder)
-		return t.call(out, func(tx Tx, out *Out) error { return in.handler(ctx, tx, own, out) })
-	})
-	err = deadlocks.noteReturn(holder, err)
 	if err == nil {
 		err = in.checkWatermark(ctx, t.conn, m)
 	}
@@ -175,6 +173,26 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 		return in.try(ctx, m, wanted, true)
 	}
 	return err
+}
+
+func (in *inbox[Tx]) callHandler(ctx context.Context, t *transaction[Tx], holder *holder, m *Delivery, out *Out) error {
+	// Each call gets its own copy of the message, in case the handler changes it.
+	own, err := in.store.client.deliveryOf(m.batch, m.number, m.group)
+	if err != nil {
+		return err
+	}
+	own.FencingToken = m.FencingToken
+	if m.participation != nil {
+		command, _ := parseCommand(own.Headers) // These headers have been parsed before.
+		own.Saga = &command.SagaCommand
+	}
+	m.work.noteCall()
+	deadlocks := in.store.deadlocks
+	err = in.watchdog.call(ctx, func(ctx context.Context) error {
+		deadlocks.noteCall(holder)
+		return t.call(out, func(tx Tx, out *Out) error { return in.handler(ctx, tx, own, out) })
+	})
+	return deadlocks.noteReturn(holder, err)
 }
 
 // fail rolls back the transaction of a handler that has failed, and returns the outcome of its message.

@@ -2,6 +2,7 @@ package tallymq
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"slices"
@@ -33,13 +34,14 @@ type Out struct {
 	cause      *Delivery
 	savepoints *tables.Savepoints
 
-	mu       sync.Mutex
-	messages []outgoing
-	traces   []map[string]string // the trace headers of each message
-	counts   map[[2]string]int   // the handler's messages so far, by topic and tag
-	ids      []ID
-	err      error
-	isClosed bool
+	mu         sync.Mutex
+	messages   []outgoing
+	traces     []map[string]string // the trace headers of each message
+	counts     map[[2]string]int   // the handler's messages so far, by topic and tag
+	ids        []ID
+	sagaResult string // as JSON
+	err        error
+	isClosed   bool
 }
 
 // Publish adds a message to the transaction. It sends nothing yet. An error also fails the transaction, so a caller
@@ -55,6 +57,22 @@ func (o *Out) Publish(message Message) error {
 		o.client.log.Error(errOutClosed.Error(), "topic", message.Topic)
 		return errOutClosed
 	}
+	err := o.add(message)
+	if len(o.messages) > o.savepoints.Messages() { // A repair may have skipped the message.
+		o.savepoints.NoteMessage()
+	}
+	return err
+}
+
+// addReply adds a participant's reply. It follows the handler, so no savepoint can undo it.
+func (o *Out) addReply(reply Message) error {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.add(reply)
+}
+
+// add validates and encodes a message. The caller holds o.mu.
+func (o *Out) add(message Message) error {
 	record, trace, err := o.client.createRecord(o.ctx, &message)
 	if err != nil {
 		o.err = err
@@ -69,7 +87,6 @@ func (o *Out) Publish(message Message) error {
 	}
 	o.messages = append(o.messages, encode(&message, record))
 	o.traces = append(o.traces, trace)
-	o.savepoints.NoteMessage()
 	return nil
 }
 
@@ -83,6 +100,33 @@ func (o *Out) PublishJSON(topic, key string, value any) error {
 	defer o.mu.Unlock()
 	o.err = err
 	return err
+}
+
+// SetSagaResult sets the result of a saga's action, which later steps and the starter get. It has at most 1 KiB as JSON,
+// with characters beyond ASCII escaped. An error also rejects the message. Outside an action, the result is ignored.
+func (o *Out) SetSagaResult(result any) error {
+	if m := o.cause; m != nil && (m.participation == nil || m.participation.Phase != SagaAction) {
+		return nil
+	}
+	encoded, err := encodeResult(result)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if err != nil {
+		o.err = Reject(err) // Another attempt would give the same result.
+		return o.err
+	}
+	o.sagaResult = encoded
+	return nil
+}
+
+// SagaResult returns what SetSagaResult has set, or nil.
+func (o *Out) SagaResult() json.RawMessage {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.sagaResult == "" {
+		return nil
+	}
+	return json.RawMessage(o.sagaResult)
 }
 
 // Messages returns copies of the messages so far, and the error of any message that was refused.

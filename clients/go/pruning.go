@@ -23,6 +23,7 @@ const (
 
 var (
 	errPrunerBusy = errors.New("another process is pruning it")
+	errLeaderless = errors.New("a shard has no leader")
 	errKeptMax    = errors.New("the group has more than 100,000 dead letters or redriven messages on the topic")
 )
 
@@ -41,6 +42,8 @@ type pruner struct {
 	inbox tables.Inbox
 	keep  time.Duration
 	owner string
+	// hasBarriers is set for the inbox of a saga's participant.
+	hasBarriers bool
 
 	beforeMs   int64
 	bounds     map[int64]bound
@@ -49,11 +52,12 @@ type pruner struct {
 }
 
 // keepPruning prunes an inbox whenever a pass is due, until ctx ends.
-func (db *database) keepPruning(ctx context.Context, inbox tables.Inbox, keep time.Duration) {
+func (db *database) keepPruning(ctx context.Context, inbox tables.Inbox, options HandlerOptions) {
+	keep := options.KeepInbox
 	interval := min(max(keep/passesPerKeep, 10*time.Second), 24*time.Hour)
 	for {
 		p := &pruner{
-			db: db, inbox: inbox, keep: keep, owner: tables.RandomID(),
+			db: db, inbox: inbox, keep: keep, owner: tables.RandomID(), hasBarriers: options.SagaParticipant,
 			bounds: map[int64]bound{}, keptIDs: map[string]bool{}, keptPlaces: map[[2]int64]bool{},
 		}
 		if err := p.prune(ctx, interval); err != nil && !errors.Is(err, errPrunerBusy) && ctx.Err() == nil {
@@ -92,7 +96,10 @@ func (p *pruner) prune(ctx context.Context, interval time.Duration) (err error) 
 	if !sleep(ctx, tables.PruneGrace) {
 		return ctx.Err()
 	}
-	return p.walk(ctx)
+	if err := p.walk(ctx); err != nil || !p.hasBarriers {
+		return err
+	}
+	return p.pruneBarriers(ctx)
 }
 
 func (p *pruner) takeLease(ctx context.Context, interval time.Duration) error {
@@ -264,4 +271,46 @@ func (p *pruner) walk(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// pruneBarriers deletes barriers by the age of their sagas, since a participant does not learn when a saga ends. It
+// commits a watermark first, by which participants refuse the commands of those sagas.
+func (p *pruner) pruneBarriers(ctx context.Context) error {
+	var reply pb.GetGroupReply
+	if err := p.db.client.broker.callAny(ctx, pb.Admin_GetGroup_FullMethodName, &pb.GetGroupRequest{Name: p.inbox.Group}, &reply); err != nil {
+		return err
+	}
+	if len(reply.MissingShards) > 0 {
+		return errLeaderless
+	}
+	// A step's commands arrive on several topics, so a backlog on any of them needs the barriers of its time.
+	beforeMs := p.beforeMs
+	for _, lag := range reply.GetGroup().GetLags() {
+		beforeMs = min(beforeMs, reply.TimeMs-int64(lag.AgeMs)-p.keep.Milliseconds())
+	}
+	watermark := tables.FirstStepID(beforeMs)
+	var old []string
+	err := p.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
+		if old, err = conn.OldBarriers(ctx, p.inbox, watermark); err != nil || len(old) == 0 {
+			return err
+		}
+		return conn.AdvanceBarrierWatermark(ctx, p.inbox.Group, watermark)
+	})
+	pause := tables.PruneGrace // A handler's transaction may still see the earlier watermark.
+	for hasMore := len(old) > 0; hasMore && err == nil; {
+		if !sleep(ctx, pause) {
+			return ctx.Err()
+		}
+		if err := p.takeLease(ctx, 0); err != nil {
+			return err
+		}
+		began := time.Now()
+		err = p.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
+			deleted, err := conn.DeleteOldBarriers(ctx, p.inbox, watermark)
+			hasMore = deleted == tables.IDsMax
+			return err
+		})
+		pause = time.Since(began)
+	}
+	return err
 }

@@ -16,21 +16,28 @@ import (
 const (
 	rangesMax      = 1024
 	reasonBytesMax = 1024
+	// gatherTime is how long an acknowledgement waits for those of the later messages of its run.
+	gatherTime = 50 * time.Millisecond
+
+	cannotPostpone = "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt"
 )
 
 var errLeaseLost = errors.New("the process was paused, the leader was unreachable, or the group was reset")
 
-// failure says how an attempt has failed. Messages with equal failures share a request.
+// failure says how an attempt has failed or was postponed. Messages with equal failures share a request.
 type failure struct {
-	reason     string
-	delay      time.Duration
-	deadLetter bool
+	reason       string
+	delay        time.Duration
+	deadLetter   bool
+	keepsAttempt bool
 }
 
 // outcomes are what a reporter has yet to send.
 type outcomes struct {
 	done, released []leased
 	failed         map[failure][]leased
+	// runs has the run of each message that is done.
+	runs []*keyRun
 	// flushed are closed once these outcomes are sent.
 	flushed []chan struct{}
 }
@@ -44,18 +51,25 @@ type reporter struct {
 	queued   outcomes // consumer.mu guards it
 }
 
-// add queues the outcome of a message. The caller holds consumer.mu.
+// addDone queues the acknowledgement of a message. The caller holds consumer.mu.
+func (r *reporter) addDone(w *work) {
+	r.queued.done = append(r.queued.done, w.leased)
+	r.queued.runs = append(r.queued.runs, w.run)
+	if len(w.run.waiting) == 0 {
+		signal(r.wake)
+	} else if len(r.queued.done) == 1 {
+		time.AfterFunc(gatherTime, func() { signal(r.wake) })
+	}
+}
+
+// add queues any other outcome of a message. The caller holds consumer.mu.
 func (r *reporter) add(message leased, err error) {
 	switch {
-	case err == nil:
-		r.queued.done = append(r.queued.done, message)
 	case errors.Is(err, errGiveBack):
 		r.queued.released = append(r.queued.released, message)
 	default:
-		f := failure{reason: err.Error()}
-		if decided := (*verdict)(nil); errors.As(err, &decided) {
-			f.delay, f.deadLetter = decided.delay, decided.deadLetter
-		}
+		decided := verdictOf(err)
+		f := failure{reason: err.Error(), delay: decided.delay, deadLetter: decided.deadLetter, keepsAttempt: decided.keepsAttempt}
 		f.reason = strings.ToValidUTF8(f.reason[:min(len(f.reason), reasonBytesMax)], "")
 		if r.queued.failed == nil {
 			r.queued.failed = map[failure][]leased{}
@@ -78,7 +92,8 @@ func (r *reporter) flush(ctx context.Context) {
 	}
 }
 
-// report sends the outcomes, with one request in flight. Releases go last; see releaseMissing.
+// report sends the outcomes, with one request in flight. Acknowledgements go first, because the broker forgets the
+// attempt and the delay of a message that is not the first of its key. Releases go last; see releaseMissing.
 func (r *reporter) report() {
 	k := r.consumer
 	ctx, group := k.reporting, k.options.Group
@@ -92,22 +107,9 @@ func (r *reporter) report() {
 		queued := r.queued
 		r.queued = outcomes{}
 		k.mu.Unlock()
-		lost, err := r.call(ctx, pb.Messaging_Acknowledge_FullMethodName, r.rangesOf(queued.done, true),
-			func(ranges []*pb.LeasedRange) any {
-				return &pb.AcknowledgeRequest{ConsumerGroup: group, Ranges: ranges}
-			})
-		if len(lost) > 0 {
-			k.logRarely(slog.LevelWarn, "tallymq: a message was handled after its lease had ended", errLeaseLost)
-		}
+		err := r.acknowledge(ctx, queued)
 		for f, messages := range queued.failed {
-			_, failedErr := r.call(ctx, pb.Messaging_NegativeAcknowledge_FullMethodName, r.rangesOf(messages, false),
-				func(ranges []*pb.LeasedRange) any {
-					return &pb.NegativeAcknowledgeRequest{
-						ConsumerGroup: group, Ranges: ranges, DelayMs: uint32(f.delay.Milliseconds()), Reason: f.reason,
-						DeadLetter: f.deadLetter,
-					}
-				})
-			err = cmp.Or(err, failedErr)
+			err = cmp.Or(err, r.fail(ctx, f, r.rangesOf(messages, false)))
 		}
 		_, releaseErr := r.call(ctx, pb.Messaging_Release_FullMethodName, r.rangesOf(queued.released, false),
 			func(ranges []*pb.LeasedRange) any { return &pb.ReleaseRequest{ConsumerGroup: group, Ranges: ranges} })
@@ -118,6 +120,48 @@ func (r *reporter) report() {
 			close(flushed)
 		}
 	}
+}
+
+// acknowledge sends the acknowledgements. Unless all are stored, it cancels their runs: the broker will deliver such a
+// message again, and revokes the later ones.
+func (r *reporter) acknowledge(ctx context.Context, queued outcomes) error {
+	k := r.consumer
+	lost, err := r.call(ctx, pb.Messaging_Acknowledge_FullMethodName, r.rangesOf(queued.done, true), func(ranges []*pb.LeasedRange) any {
+		return &pb.AcknowledgeRequest{ConsumerGroup: k.options.Group, Ranges: ranges}
+	})
+	if err != nil || len(lost) > 0 {
+		k.mu.Lock()
+		for _, run := range queued.runs {
+			run.isCancelled = true
+		}
+		k.mu.Unlock()
+	}
+	if len(lost) > 0 {
+		k.logRarely(slog.LevelWarn, "tallymq: a message was handled after its lease had ended", errLeaseLost)
+	}
+	return err
+}
+
+// fail sends a postponement or a negative acknowledgement.
+func (r *reporter) fail(ctx context.Context, f failure, ranges []*pb.LeasedRange) error {
+	group := r.consumer.options.Group
+	delayMs := uint32(f.delay.Milliseconds())
+	if f.keepsAttempt {
+		_, err := r.call(ctx, pb.Messaging_Postpone_FullMethodName, ranges, func(ranges []*pb.LeasedRange) any {
+			return &pb.PostponeRequest{ConsumerGroup: group, Ranges: ranges, DelayMs: delayMs}
+		})
+		if !errors.Is(err, &Error{Name: "UNIMPLEMENTED"}) && !errors.Is(err, &Error{Name: "UPGRADE_UNFINISHED"}) {
+			return err
+		}
+		r.consumer.logRarely(slog.LevelError, "tallymq: "+cannotPostpone, err)
+		f.reason = cannotPostpone
+	}
+	_, err := r.call(ctx, pb.Messaging_NegativeAcknowledge_FullMethodName, ranges, func(ranges []*pb.LeasedRange) any {
+		return &pb.NegativeAcknowledgeRequest{
+			ConsumerGroup: group, Ranges: ranges, DelayMs: delayMs, Reason: f.reason, DeadLetter: f.deadLetter,
+		}
+	})
+	return err
 }
 
 // renew extends the leases that are a third over, and gives back the messages that wait in a stalled consumer.

@@ -44,6 +44,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 	if s.state != notStarted {
 		panic("tallymq: Handle was called after Run")
 	}
+	options.KeyRuns = true // The inbox skips what a crash repeats.
 	place := tables.Inbox{Group: options.Group, Topic: topic}
 	for _, other := range s.handlers {
 		if other.place == place {
@@ -95,7 +96,7 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.gate, in.watchdog, in.handle) })
 		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
 		if in.options.KeepInbox > 0 {
-			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options.KeepInbox); return nil })
+			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options); return nil })
 		}
 	}
 	s.setState(running)

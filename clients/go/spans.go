@@ -2,7 +2,6 @@ package tallymq
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 
@@ -73,8 +72,9 @@ func (w *work) endProcessing(err error) {
 	if w.span == nil {
 		return
 	}
-	var decided *verdict
-	if errors.As(err, &decided) && !decided.deadLetter {
+	if decided := verdictOf(err); decided.keepsAttempt {
+		w.span.SetOutcome("Postpone")
+	} else if isVerdict(err) && !decided.deadLetter {
 		w.span.SetOutcome("RetryLater")
 	}
 	w.span.End(err)

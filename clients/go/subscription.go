@@ -27,6 +27,9 @@ type subscription struct {
 	wake chan struct{}
 	// The credit that the node has not used. consumer.mu guards it.
 	records, bytes int
+	// runSize is the most messages of a key that the node leases at once. consumer.mu guards it.
+	runSize  int
+	arriving map[uint32]arrivingLease // by queue
 }
 
 // window returns how many messages to ask each node for. The caller holds k.mu.
@@ -41,8 +44,36 @@ func (k *consumer) window() int {
 // owesCredit reports whether a stream should get more credit now. The caller holds k.mu.
 func (k *consumer) owesCredit(s *subscription) bool {
 	half := k.window() / 2
-	hasRoom := len(k.waiting) <= half && k.waitingBytes < prefetchBytes && !k.isStalled()
+	// Messages behind a running handler do not count, or one key could keep the other workers idle.
+	hasRoom := k.backlog.readyCount <= half && k.backlog.readyBytes < prefetchBytes && !k.isStalled()
 	return hasRoom && (s.records <= half || s.bytes <= prefetchBytes/2)
+}
+
+// owesGrant reports whether a stream needs more credit, or another size of its runs. The caller holds k.mu.
+func (k *consumer) owesGrant(s *subscription) bool {
+	size := k.runSize()
+	return size >= 2*s.runSize || 2*size <= s.runSize || k.owesCredit(s)
+}
+
+// nextGrant returns what to send on a stream, or nil.
+func (k *consumer) nextGrant(s *subscription) *pb.Credit {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if !k.owesGrant(s) {
+		return nil
+	}
+	credit := &pb.Credit{}
+	if size := k.runSize(); size != s.runSize {
+		credit.KeyRunMax = uint32(size)
+		s.runSize = size
+	}
+	if k.owesCredit(s) {
+		credit.Records = uint32(max(k.window()-s.records, 0))
+		credit.RecordBytes = uint64(prefetchBytes - s.bytes)
+		s.records += int(credit.Records)
+		s.bytes = prefetchBytes
+	}
+	return credit
 }
 
 // subscribe serves one stream. When ctx ends, it half-closes the stream and reads it to its end, so that every message
@@ -59,7 +90,7 @@ func (k *consumer) subscribe(ctx context.Context, at target) error {
 	if err != nil {
 		return err
 	}
-	s := &subscription{wake: make(chan struct{}, 1)}
+	s := &subscription{wake: make(chan struct{}, 1), runSize: 1, arriving: map[uint32]arrivingLease{}}
 	k.mu.Lock()
 	k.streams[s] = struct{}{}
 	k.mu.Unlock()
@@ -96,15 +127,7 @@ func (k *consumer) grant(ctx context.Context, stream pb.Messaging_SubscribeClien
 		Handler: &pb.Handler{Name: k.options.Name},
 	}}})
 	for {
-		var credit *pb.Credit
-		k.mu.Lock()
-		if k.owesCredit(s) {
-			records, bytes := max(k.window()-s.records, 0), prefetchBytes-s.bytes
-			s.records, s.bytes = s.records+records, s.bytes+bytes
-			credit = &pb.Credit{Records: uint32(records), RecordBytes: uint64(bytes)}
-		}
-		k.mu.Unlock()
-		if credit != nil {
+		if credit := k.nextGrant(s); credit != nil {
 			_ = stream.Send(&pb.SubscribeRequest{Request: &pb.SubscribeRequest_Credit{Credit: credit}})
 		}
 		select {
@@ -159,13 +182,22 @@ func (k *consumer) hold(batch *pb.Delivery, r *reporter, s *subscription) {
 			size: 1 + protowire.SizeBytes(proto.Size(record)), reporter: r, extended: time.Now(),
 		}
 		s.records, s.bytes = s.records-1, s.bytes-w.size
-		if isAbandoned {
+		if k.options.KeyRuns && batch.OrderedByKey && !isAbandoned {
+			w.run = s.runOf(w.leased, keyHash(string(record.Key)))
+			k.backlog.claimKey(w.run)
+		} else {
+			w.run = &keyRun{isCancelled: isAbandoned}
+		}
+		if batch.OrderedByKey {
+			w.fencingToken = batch.Lease + w.run.received // The broker has reserved a token for each message of the run.
+		}
+		w.run.received++
+		if w.run.isCancelled {
 			k.settle(w, errGiveBack)
 			continue
 		}
 		k.held[w.leased] = w
-		k.waiting = append(k.waiting, w)
-		k.waitingBytes += w.size
+		k.backlog.add(w)
 	}
 	k.dispatch()
 }

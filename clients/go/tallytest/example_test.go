@@ -17,6 +17,9 @@ func bill(_ context.Context, _ tallysql.Tx, m *tallymq.Delivery, out *tallymq.Ou
 	if err := json.Unmarshal(m.Body, &amount); err != nil {
 		return tallymq.Reject(err)
 	}
+	if amount == 0 {
+		return tallymq.Postpone(time.Minute) // The price is not known yet.
+	}
 	if amount > 1000 {
 		return tallymq.RetryAfter(time.Hour, errors.New("not approved yet"))
 	}
@@ -32,10 +35,12 @@ func ExampleHandle() {
 	fmt.Println(invoice.Topic, invoice.Key, string(invoice.Body), invoice.Headers)
 	fmt.Println(handle("5000").RetryAfter)
 	fmt.Println(handle("nonsense").Rejected)
+	fmt.Println(handle("0").Postponed)
 	// Output:
 	// invoices lilei {"amount":100} map[content-type:application/json]
 	// 1h0m0s
 	// true
+	// 1m0s
 }
 
 // An invalid message fails the transaction, even if the function ignores the error.

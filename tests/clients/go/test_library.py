@@ -8,7 +8,7 @@ import pytest
 
 from tallymq.admin import AccessKey
 from tallymq.cli.authority import Authority
-from tests.compatibility.releases import VERSION_0_3, export
+from tests.compatibility.releases import VERSION_0_3, VERSION_0_6, export
 from tests.support import toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.gateways import running_gateways
@@ -35,7 +35,8 @@ def go_test(tmp_path_factory):
         try:
             output = toolchains.run(folder, program, selection, "-test.parallel=8", "-test.v", **environment)
         except RuntimeError as error:
-            raise AssertionError(PROGRESS.sub("", str(error))) from None
+            failed = re.findall(r"--- FAIL: (\S+)", str(error))
+            raise AssertionError(f"{PROGRESS.sub('', str(error))}\nThese Go tests failed: {failed}") from None
         assert "--- PASS" in output
 
     return run
@@ -81,6 +82,19 @@ def test_on_nodes_of_release_0_3(go_test, postgres, mariadb, tmp_path):
             TEST_POSTGRES=f"127.0.0.1:{postgres.port}",
             TEST_MARIADB=mariadb,
         )
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+@pytest.mark.parametrize("old_nodes", [1, 3])
+def test_postponing_uses_an_attempt_with_nodes_of_release_0_6(go_test, tmp_path, old_nodes):
+    code = export(VERSION_0_6, tmp_path / "release")
+    with Cluster.create(tmp_path) as mixed:
+        for node in mixed.nodes[:old_nodes]:
+            node.environment = code
+        mixed.start()
+        mixed.wait_leaders()
+        go_test("-test.run=^TestAloneCannotPostpone$", mixed.addresses)
 
 
 @pytest.mark.soak

@@ -34,6 +34,12 @@ def test_the_unit_tests_and_the_shared_vectors_pass():
     assert "ok" in go(GO_LIBRARY, "test", "-race", "-count=1", ".", "./internal/...", "./tallytest")
 
 
+def test_the_participant_of_the_guide_is_the_one_that_the_unit_tests_run():
+    guide = (ROOT / "docs/guides/go.md").read_text("utf-8")
+    (example,) = re.findall(r"```go\n(func reserve.*?)```", guide, re.DOTALL)
+    assert example in (GO_LIBRARY / "tallytest/saga_test.go").read_text("utf-8")
+
+
 def test_the_generated_files_are_fresh(tmp_path):
     run(GO_LIBRARY, "sh", "generate.sh", str(tmp_path), PYTHON=sys.executable, GOFLAGS="-buildvcs=false")
     generated = [path.relative_to(tmp_path) for path in tmp_path.rglob("*") if path.is_file()]

@@ -14,7 +14,9 @@ import (
 
 // command has the fields of all commands.
 type command struct {
-	Command, ID, SQL, Topic, Key, Traceparent string
+	Command, ID, SQL, Topic, Key, Traceparent, Reason string
+	Result                                            json.RawMessage
+	DelayMs                                           int `json:"delay_ms"`
 	payload
 
 	Node, Service, Mode, Payload string
@@ -26,16 +28,18 @@ type command struct {
 	Topics           []string
 	Workers          int
 	Tracing          bool
-	OtherTopic       string `json:"other_topic"`
-	TokenFile        string `json:"token_file"`
-	PoolSize         int    `json:"pool_size"`
-	MaxAttempts      int    `json:"max_attempts"`
-	LeaseMs          int    `json:"lease_ms"`
-	CheckAfterMs     int    `json:"check_after_ms"`
-	TimeoutMs        int    `json:"timeout_ms"`
-	HandlerTimeoutMs int    `json:"handler_timeout_ms"`
-	EveryOption      bool   `json:"every_option"`
-	CircuitBreaker   bool   `json:"circuit_breaker"`
+	OtherTopic       string   `json:"other_topic"`
+	TokenFile        string   `json:"token_file"`
+	PoolSize         int      `json:"pool_size"`
+	MaxAttempts      int      `json:"max_attempts"`
+	LeaseMs          int      `json:"lease_ms"`
+	CheckAfterMs     int      `json:"check_after_ms"`
+	TimeoutMs        int      `json:"timeout_ms"`
+	HandlerTimeoutMs int      `json:"handler_timeout_ms"`
+	EveryOption      bool     `json:"every_option"`
+	CircuitBreaker   bool     `json:"circuit_breaker"`
+	KeyRuns          bool     `json:"key_runs"`
+	SagaTopics       []string `json:"saga_topics"`
 }
 
 type event struct {
@@ -48,6 +52,10 @@ type event struct {
 	Level   string `json:"level,omitempty"`
 	TraceID string `json:"trace_id"`
 	payload
+
+	LastAttempt  bool           `json:"last_attempt"`
+	FencingToken uint64         `json:"fencing_token,omitempty,string"`
+	Saga         map[string]any `json:"saga,omitempty"`
 }
 
 var (

@@ -59,6 +59,11 @@ func (s service[Tx]) startConsumers(running *sync.WaitGroup) {
 			s.store.Handle(topic, options, s.handle)
 		}
 	}
+	participant := options
+	participant.SagaParticipant = true
+	for _, topic := range s.settings.SagaTopics {
+		s.store.Handle(topic, participant, s.handle)
+	}
 	if s.store != nil {
 		running.Go(func() { log.Print("Run returned ", s.store.Run(ctx)) })
 	}
@@ -68,10 +73,10 @@ func (s service[Tx]) transact(ctx context.Context, id string) error {
 	ready := event{Event: "ready", ID: id}
 	if s.settings.Mode == "relay" {
 		return s.transactPlainly(ctx, func(tx Tx) error {
-			return s.obey(ctx, ready, tx, func(m tallymq.Message) error { return s.store.Enqueue(ctx, tx, m) })
+			return s.obey(ctx, ready, tx, nil)
 		})
 	}
-	return s.store.Transact(ctx, func(tx Tx, out *tallymq.Out) error { return s.obey(ctx, ready, tx, out.Publish) })
+	return s.store.Transact(ctx, func(tx Tx, out *tallymq.Out) error { return s.obey(ctx, ready, tx, out) })
 }
 
 func emitEnd(id string, err error) {
@@ -96,13 +101,16 @@ func (s service[Tx]) handle(ctx context.Context, tx Tx, m *tallymq.Delivery, out
 	}
 	handling := event{
 		Event: "handling", ID: fmt.Sprint("h", handlerCalls.Add(1)), Attempt: m.Attempt, TraceID: traceID(ctx),
-		payload: payloadOf(m, s.settings.Payload),
+		payload: payloadOf(m, s.settings.Payload), LastAttempt: m.LastAttempt, FencingToken: m.FencingToken,
 	}
-	return s.obey(ctx, handling, tx, out.Publish)
+	if m.Saga != nil {
+		handling.Saga = map[string]any{"id": m.Saga.ID, "phase": m.Saga.Phase, "results": m.Saga.Results}
+	}
+	return s.obey(ctx, handling, tx, out)
 }
 
-// obey runs a transaction's commands, until one of them ends it.
-func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, publish func(tallymq.Message) error) error {
+// obey runs a transaction's commands, until one of them ends it. Without out, it publishes through the outbox.
+func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, out *tallymq.Out) error {
 	queue := make(chan command, 64)
 	queues.Store(first.ID, queue)
 	defer queues.Delete(first.ID)
@@ -126,9 +134,20 @@ func (s service[Tx]) obey(ctx context.Context, first event, tx Tx, publish func(
 		case "pool_sql":
 			err = s.execInPool(ctx, next.SQL)
 		case "publish":
-			err = publish(messageOf(next))
+			if out == nil {
+				err = s.store.Enqueue(ctx, tx, messageOf(next))
+			} else {
+				err = out.Publish(messageOf(next))
+			}
 		case "return":
+			if next.Result != nil && out != nil {
+				return out.SetSagaResult(next.Result)
+			}
 			return nil
+		case "postpone":
+			return tallymq.Postpone(milliseconds(next.DelayMs))
+		case "decline":
+			return tallymq.Decline(next.Reason)
 		case "throw":
 			return lastError
 		case "reject":

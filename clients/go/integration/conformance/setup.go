@@ -54,6 +54,7 @@ func handlerOptions(settings command) tallymq.HandlerOptions {
 	options := tallymq.HandlerOptions{
 		Name:    "obey",
 		Workers: settings.Workers,
+		KeyRuns: settings.KeyRuns,
 		Lease:   milliseconds(settings.LeaseMs),
 		Timeout: milliseconds(settings.HandlerTimeoutMs),
 		Retry:   tallymq.RetryPolicy{Attempts: settings.MaxAttempts},

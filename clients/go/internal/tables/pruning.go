@@ -46,17 +46,7 @@ func (c Conn) Horizons(ctx context.Context, inbox Inbox, avoidsSnapshot bool) (m
 		locking = " LOCK IN SHARE MODE"
 	}
 	if c.Dialect == PostgreSQL {
-		// A failed query would abort the transaction, so ask the catalog first. It returns no row if the table is
-		// missing or has no pages. Either way nothing was pruned, whatever the role may read.
-		access, err := c.query(ctx, "SELECT CAST(has_table_privilege(oid, 'SELECT') AS integer) FROM pg_class "+
-			"WHERE oid = to_regclass('tallymq_pruned') AND NOT (relkind = 'r' AND pg_relation_size(oid) = 0)")
-		if err != nil || len(access) == 0 {
-			return nil, err
-		}
-		if access[0][0] == "0" {
-			return nil, fmt.Errorf("%w of tallymq_pruned: grant SELECT on it", ErrUnreadable)
-		}
-		if err := c.RequireUnfiltered(ctx, "tallymq_pruned"); err != nil {
+		if mayBePruned, err := c.mayHaveHorizons(ctx); !mayBePruned {
 			return nil, err
 		}
 	}
@@ -77,6 +67,22 @@ func (c Conn) Horizons(ctx context.Context, inbox Inbox, avoidsSnapshot bool) (m
 		horizons[number(row[0])] = number(row[1])
 	}
 	return horizons, err
+}
+
+// mayHaveHorizons reports whether tallymq_pruned may have rows on PostgreSQL, and fails if the role may not see them all.
+func (c Conn) mayHaveHorizons(ctx context.Context) (bool, error) {
+	// A failed query would abort the transaction, so ask the catalog. It returns no row if the table is missing or has
+	// no pages. Either way nothing was pruned, whatever the role may read.
+	access, err := c.query(ctx, "SELECT CAST(has_table_privilege(oid, 'SELECT') AS integer) FROM pg_class "+
+		"WHERE oid = to_regclass('tallymq_pruned') AND NOT (relkind = 'r' AND pg_relation_size(oid) = 0)")
+	if err != nil || len(access) == 0 {
+		return false, err
+	}
+	if access[0][0] == "0" {
+		return false, fmt.Errorf("%w of tallymq_pruned: grant SELECT on it", ErrUnreadable)
+	}
+	err = c.RequireUnfiltered(ctx, "tallymq_pruned")
+	return err == nil, err
 }
 
 // RequireUnfiltered returns ErrUnreadable if PostgreSQL's row-level security may hide rows of a table. Setting

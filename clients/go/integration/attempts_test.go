@@ -1,0 +1,60 @@
+package integration
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"tallymq.example/tallymq"
+)
+
+func TestLastAttemptMarksJobAsFailed(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		client, s := d.pgxStore(d.pool(1), tallymq.Config{})
+		s.Handle(d.name, tallymq.HandlerOptions{}, func(ctx context.Context, tx pgx.Tx, m *tallymq.Delivery, out *tallymq.Out) error {
+			if m.Key != "job" {
+				return nil
+			}
+			err := pgx.BeginFunc(ctx, tx, func(job pgx.Tx) error {
+				job.Exec(ctx, insert("half done"))
+				return errorOf(job.Exec(ctx, "SELECT 1 / 0"))
+			})
+			if err == nil || !m.LastAttempt {
+				return err
+			}
+			out.Publish(d.message("k", "failed"))
+			return errorOf(tx.Exec(ctx, "INSERT INTO effect VALUES ('failed', $1)", m.Attempt))
+		})
+		d.start(s.Run)
+		d.publish(client, "job", "")
+		eventually(d.T, "the mark", func() bool { return len(d.effects()) > 0 })
+		equal(d.T, d.column("SELECT name || ' in attempt ' || n FROM effect"), []string{"failed in attempt 3"})
+		equal(d.T, d.delivered(client), []string{"failed"})
+	})
+}
+
+func TestPostponingIsNoFailureInSpansOrLogs(t *testing.T) {
+	w := newWorld(t)
+	traces := w.traces()
+	client := w.client(traces.config)
+	w.consume(client, tallymq.HandlerOptions{}, func(context.Context, *tallymq.Delivery) error { return tallymq.Postpone(time.Hour) })
+	w.publish(client, "k", "")
+	span := traces.ended("process "+w.name, 1)[0]
+	equal(t, attributeOf(span, "messaging.tallymq.outcome"), "Postpone")
+	equal(t, attributeOf(span, "error.type"), "")
+	equal(t, w.countLogs("a message failed"), 0)
+}
+
+// TestAloneCannotPostpone needs a cluster with a node before 0.7.0.
+func TestAloneCannotPostpone(t *testing.T) {
+	w := newWorld(t)
+	client := w.client(tallymq.Config{})
+	w.consume(client, tallymq.HandlerOptions{}, func(context.Context, *tallymq.Delivery) error { return tallymq.Postpone(0) })
+	w.publish(client, "k", "")
+	letter := w.deadLetters(1)[0]
+	equal(t, letter.Attempts, 3)
+	wantText(t, letter.Reason, "Postponing needs TallyMQ 0.7.0")
+	equal(t, w.countLogs(`level=ERROR msg="tallymq: Postponing needs TallyMQ 0.7.0`), 1)
+}
