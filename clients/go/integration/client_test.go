@@ -34,9 +34,10 @@ func tokenUnless(isCutOff *atomic.Bool) func(context.Context) (string, error) {
 	}
 }
 
+// cli runs a command. On a busy machine, its default timeout is too short for deleting a topic.
 func (w *world) cli(args ...string) string {
 	w.Helper()
-	command := exec.Command(env(w.T, "TEST_CLI"), append(args, "--server", w.nodes[0])...)
+	command := exec.Command(env(w.T, "TEST_CLI"), append(args, "--server", w.nodes[0], "--timeout", "300s")...)
 	output, err := command.CombinedOutput()
 	if err != nil {
 		w.Fatalf("%v: %v\n%s", args, err, output)

@@ -140,7 +140,7 @@ func TestRunStopsDespiteStuckHandler(t *testing.T) {
 			return exec("SELECT pg_sleep(300)")
 		})
 		stop := d.start(stuck.run)
-		d.publish(stuck.client, "k", "")
+		d.publish(d.client(tallymq.Config{}), "k", "") // On a busy machine, 5 s may be too short for this.
 		attempts.waitFor(d.T, 1)
 		stop()
 		d.waitForLog("no longer waits for a handler")
@@ -185,7 +185,7 @@ func TestStalledConsumerGivesBackWaitingMessages(t *testing.T) {
 	w.consume(client, options, func(context.Context, *tallymq.Delivery) error { <-w.ctx.Done(); return nil })
 	w.waitForLog("a handler may be stuck")
 	var attempts list[int]
-	w.consume(client, options, func(_ context.Context, m *tallymq.Delivery) error { attempts.add(m.Attempt); return nil })
+	w.consume(client, tallymq.HandlerOptions{}, func(_ context.Context, m *tallymq.Delivery) error { attempts.add(m.Attempt); return nil })
 	equal(t, attempts.waitFor(t, 1)[0], 1)
 }
 

@@ -26,8 +26,10 @@ import (
 	_ "github.com/mattn/go-sqlite3"
 	_ "github.com/uptrace/bun/driver/pgdriver"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"tallymq.example/tallymq"
 	pb "tallymq.example/tallymq/tallymqv1"
@@ -123,23 +125,31 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	t.Parallel()
-	ctx := metadata.AppendToOutgoingContext(t.Context(), "tallymq-forward", "leader")
 	w := &world{T: t, ctx: t.Context(), name: fmt.Sprintf("go%x", rand.Uint64())}
 	w.nodes = strings.Split(env(t, "TEST_NODES"), ",")
-	forward := func(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-		return invoke(metadata.NewOutgoingContext(ctx, metadata.Pairs("tallymq-forward", "leader")), method, request, reply, conn, options...)
-	}
 	var err error
-	w.conn, err = grpc.NewClient(w.nodes[0], grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(forward))
+	w.conn, err = grpc.NewClient(w.nodes[0], grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithUnaryInterceptor(callLeader))
 	must(t, err)
 	t.Cleanup(func() { w.conn.Close() })
 	w.admin = pb.NewAdminClient(w.conn)
 	w.createTopic(w.name, pb.TopicOrder_TOPIC_ORDER_KEY)
-	_, err = w.admin.PutGroup(ctx, &pb.PutGroupRequest{
+	_, err = w.admin.PutGroup(w.ctx, &pb.PutGroupRequest{
 		Name: w.name, Settings: &pb.GroupSettings{AttemptsMax: 3, BackoffMsMin: 100, BackoffMsMax: 100},
 	})
 	must(t, err)
 	return w
+}
+
+// callLeader forwards a test's own call to the leader. It retries, because a busy machine causes elections and timeouts.
+func callLeader(ctx context.Context, method string, request, reply any, conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
+	ctx = metadata.NewOutgoingContext(ctx, metadata.Pairs("tallymq-forward", "leader"))
+	transient := []codes.Code{codes.Unavailable, codes.DeadlineExceeded, codes.ResourceExhausted}
+	for deadline := time.Now().Add(patience); ; time.Sleep(100 * time.Millisecond) {
+		err := invoke(ctx, method, request, reply, conn, options...)
+		if !slices.Contains(transient, status.Code(err)) || time.Now().After(deadline) {
+			return err
+		}
+	}
 }
 
 func (w *world) createTopic(name string, order pb.TopicOrder) {

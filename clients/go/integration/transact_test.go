@@ -127,7 +127,8 @@ func TestSessionSettingsAreRestored(t *testing.T) {
 		const settings = "SELECT CONCAT_WS(' ', CONNECTION_ID(), @@autocommit, @@innodb_lock_wait_timeout, @@lock_wait_timeout)"
 		before := d.column(settings)
 		s, err := tallysql.New(d.client(tallymq.Config{}), d.direct, tallysql.MySQL)
-		must(d.T, errors.Join(err, s.Migrate(d.ctx)))
+		must(d.T, err)
+		d.migrate(s.Migrate)
 		must(d.T, s.Transact(d.ctx, func(tallysql.Tx, *tallymq.Out) error { return nil }))
 		equal(d.T, d.column(settings), before)
 	})
@@ -140,7 +141,8 @@ func TestPgxTransactionCannotBeEnded(t *testing.T) {
 		d.Cleanup(pool.Close)
 		client := d.client(tallymq.Config{})
 		s, err := tallypgx.New(client, pool)
-		must(d.T, errors.Join(err, s.Migrate(d.ctx)))
+		must(d.T, err)
+		d.migrate(s.Migrate)
 		try := func(ending func(pgx.Tx)) error {
 			return s.Transact(d.ctx, func(tx pgx.Tx, out *tallymq.Out) error {
 				ending(tx)
@@ -262,7 +264,8 @@ func TestUnreachableBrokerCommitsNothing(t *testing.T) {
 func TestEnqueueWritesInCallersTransaction(t *testing.T) {
 	forDrivers(t, []string{"sqlite", "postgresql", "mysql"}, func(d *database) {
 		s, err := tallysql.New(d.client(tallymq.Config{}), d.direct, tallysql.Dialect(d.driver))
-		must(d.T, errors.Join(err, s.Migrate(d.ctx)))
+		must(d.T, err)
+		d.migrate(s.Migrate)
 		if s.Enqueue(d.ctx, d.direct, d.message("k", "a")) == nil {
 			d.Fatal("Enqueue took a pool for a transaction")
 		}
