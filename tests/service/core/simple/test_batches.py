@@ -10,6 +10,7 @@ from tallymq.proto import broker_pb2 as pb
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.simple import batches
+from tallymq.service.core.simple.model import Message
 from tests.service.core.simple.calls import (
     bodies_by_id,
     checks,
@@ -21,6 +22,7 @@ from tests.service.core.simple.calls import (
     receive_all,
 )
 from tests.support.operations import admin_of
+from tests.support.service.access import ROOT, grants
 from tests.support.service.running import SECONDS
 
 
@@ -153,6 +155,26 @@ async def test_a_quota_counts_each_transaction_and_stops_only_its_tenant(node, s
 
     await tenants.update_tenant(SYSTEM, "acme", {"messages_per_second": 0})
     assert [each.reply.duplicate for each in await prepare_batch(stub, limited[99:])] == [True, False]
+
+
+async def test_grants_apply_to_each_transaction_and_a_retry_under_other_grants_stores_only_the_rest(secured):
+    simple = secured.core.simple
+    await secured.admin.topics.create_topic(ROOT, "refunds", 1)
+    ann = await secured.user("ann", "publish topic orders", "describe topic refunds", "decide producer_group shop")
+
+    def prepare(topic):
+        return simple.prepare(ann, "shop", [Message(topic)], request_id=topic, check_after_ms=1_000, in_batch=True)
+
+    async with simple.checks(ann, "shop") as stream:
+        order, refund = await batches.run_batch(prepare, ["orders", "refunds"])
+        assert refund.name == "PERMISSION_DENIED"
+        (check,) = await stream.take(wait_ms=SECONDS * 1_000)
+        assert check.request_id == "orders", "a check has the user's own request id"
+
+    await secured.admin.access.add_grants(ROOT, "ann", grants("publish topic refunds"))
+    repeated, refund = await batches.run_batch(prepare, ["orders", "refunds"])
+    assert repeated.id == order.id
+    assert not refund.duplicate
 
 
 async def test_a_straggler_is_cancelled_and_may_be_retried(monkeypatch):
