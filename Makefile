@@ -86,11 +86,12 @@ INSTALL := PYTHONSAFEPATH= $(BIN)/pip install -qq --use-pep517 --constraint cons
 	@$(INSTALL) '.[server]'
 	@touch $@
 
+# The latest soupsieve rejects Debian 12's Python 3.11.2, so pip must be free to choose an older one there.
 constraints: .venv/installed ## Upgrade the development tools and pin their versions
 	@$(BIN)/pip install --quiet --use-pep517 --upgrade --upgrade-strategy eager --editable '.[dev]' \
 		--config-settings editable_mode=strict
 	@{ sed -n '/^#/p' constraints.txt; $(BIN)/pip freeze --exclude-editable; } > build/constraints.txt
-	@mv build/constraints.txt constraints.txt
+	@sed 's/^soupsieve==.*/&; python_full_version >= "3.11.5"/' build/constraints.txt > constraints.txt
 
 setup: .venv/installed ## Make .venv with TallyMQ and the development tools
 
