@@ -9,14 +9,13 @@ import re
 import time
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from typing import Any, NamedTuple
 
 from tallymq.proto import timestamps
+from tallymq.proto.rates import HOUR_S, GroupRate, rate_per_second
 
 DURATION_MS_MAX = 36_525 * 86_400_000
 SIZE_BYTES_MAX = 2**63 - 1
 RATE_MAX = 1_000_000_000
-HOUR_S = 3_600
 TEXT_MAX = 100
 TIME_HINT = 'Write for example "2h ago", "2031-05-06 07:08" (local time), "2031-05-06T07:08:09Z", or Unix seconds.'
 
@@ -102,22 +101,6 @@ def rate(text: str) -> int:
     if found is None or found > RATE_MAX:
         raise ParseError(f"{text!r} is not a whole number of messages per second up to {RATE_MAX:,}, or `off`.")
     return found
-
-
-class GroupRate(NamedTuple):
-    """A group's rate limit. If `per_hour` is not 0, it is the exact limit, and `per_second` is rounded up."""
-
-    per_second: int
-    per_hour: int = 0
-
-    def fields(self) -> dict[str, Any]:
-        """Return the fields of `GroupOptions` that set this limit."""
-        return {"max_rate": self.per_second, "max_rate_per_hour": self.per_hour}
-
-
-def rate_per_second(per_hour: int) -> int:
-    """Return an hourly rate in messages per second, rounded up."""
-    return -(-per_hour // HOUR_S)
 
 
 def group_rate(text: str) -> GroupRate:

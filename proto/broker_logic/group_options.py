@@ -11,7 +11,7 @@ from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.filters import Filter, filter_of
 from tallymq.proto.broker_logic.limits import RATE_MAX
 from tallymq.proto.broker_logic.validation import check_name, check_optional_name, check_range
-from tallymq.proto.parsing import rate_per_second
+from tallymq.proto.rates import rate_per_second
 from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.commands import UpdateGroup
 from tallymq.txn.model.types import GroupOptions

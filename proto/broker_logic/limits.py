@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from tallymq.proto.broker_logic.errors import Error, Refused
-from tallymq.proto.parsing import HOUR_S
+from tallymq.proto.rates import HOUR_S
 from tallymq.txn.model.answers import GroupInfo, TopicInfo
 
 RATE_MAX = 1_000_000_000

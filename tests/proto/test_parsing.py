@@ -6,6 +6,7 @@ import pytest
 from tallymq import ConfigurationError, Retry
 from tallymq.cli import values
 from tallymq.proto import parsing
+from tallymq.proto.rates import GroupRate
 from tallymq.relay.encoding import time_of
 from tallymq.service.config.loading import load
 from tallymq.sink.readings import Reader, ValueOptions
@@ -71,7 +72,7 @@ def test_what_is_no_size_is_rejected(text: str) -> None:
     [("5,000", 5_000, 0), ("7/s", 7, 0), (" Off ", 0, 0), ("120/m", 2, 0), ("90 / Min", 2, 5_400), ("1/hour", 1, 1)],
 )
 def test_a_groups_rate_is_hourly_only_if_it_is_no_whole_number_per_second(text, per_second, per_hour) -> None:
-    assert parsing.group_rate(text) == parsing.GroupRate(per_second, per_hour)
+    assert parsing.group_rate(text) == GroupRate(per_second, per_hour)
 
 
 @pytest.mark.parametrize("text", ["", "0.5", "-1/m", "20/", "/m", "20/ms", "20/d", "1/5m", "1000000001", "99999999/m"])

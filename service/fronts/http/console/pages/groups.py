@@ -15,6 +15,7 @@ from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import parsing
 from tallymq.proto.broker_logic.lag import lag_messages
 from tallymq.proto.lag import queue_lag
+from tallymq.proto.rates import GroupRate
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, ListedGroup
 from tallymq.service.fronts.http.console.formats import utc_text
 from tallymq.service.fronts.http.console.listing import named_page
@@ -153,7 +154,7 @@ async def _ask_limit(visit: Visit) -> Prompt:
 
 
 async def _limit(visit: Visit) -> Done:
-    rate = visit.parsed("rate_limit", parsing.group_rate, parsing.GroupRate(0))
+    rate = visit.parsed("rate_limit", parsing.group_rate, GroupRate(0))
     message = f"The rate of {_subject(visit)} is set to {show_rate(rate.per_second, rate.per_hour)}."
     return await _set_options(visit, pb.GroupOptions(**rate.fields()), message)
 
