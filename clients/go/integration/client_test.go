@@ -18,6 +18,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
 	"tallymq.example/tallymq"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
@@ -34,7 +37,7 @@ func tokenUnless(isCutOff *atomic.Bool) func(context.Context) (string, error) {
 	}
 }
 
-// cli runs a command. On a busy machine, its default timeout is too short for deleting a topic.
+// cli runs a command. On a busy machine, its default timeout may be too short.
 func (w *world) cli(args ...string) string {
 	w.Helper()
 	command := exec.Command(env(w.T, "TEST_CLI"), append(args, "--server", w.nodes[0], "--timeout", "300s")...)
@@ -131,7 +134,10 @@ func TestPublishFollowsRecreatedTopic(t *testing.T) {
 	seen := w.watch(client, w.name)
 	w.publish(client, "k", "old")
 	seen.waitFor(t, 1)
-	w.cli("topic", "delete", w.name, "--yes")
+	// On a busy machine the call times out, and a retry may find the topic gone.
+	if _, err := w.admin.DeleteTopic(w.ctx, &pb.DeleteTopicRequest{Name: w.name}); status.Code(err) != codes.NotFound {
+		must(t, err)
+	}
 	eventually(t, "the topic to be created again", func() bool {
 		_, err := w.admin.CreateTopic(w.ctx, &pb.CreateTopicRequest{Name: w.name, QueueCount: 7, Spread: true})
 		return err == nil
