@@ -10,6 +10,7 @@ from tallymq._consume import leases
 from tallymq._consume.buffer import Buffer
 from tallymq._consume.leases import Leased, Nack, OutcomeBatcher
 from tests.support.nodes import Cluster
+from tests.support.waiting import until
 
 WAIT_S = 60
 
@@ -93,6 +94,26 @@ async def test_a_key_does_not_wait_for_the_interval(cluster: Cluster, monkeypatc
         for number in range(4):
             await tally.publish("by-key", number, key="same")
             assert await asyncio.wait_for(handled.get(), WAIT_S) == number
+
+
+async def test_a_run_is_acknowledged_together_and_the_next_is_longer(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "ACK_INTERVAL_S", 1e6)
+    monkeypatch.setattr("tallymq._consume.credit.RUN_S", 1e6)
+    monkeypatch.setattr("tallymq._consume.buffer.BUFFERED_S_MAX", 1e6)
+    cluster.create_topic("runs", queue_count=1, order="key")
+    leased: list[int] = []
+    async with AsyncTally(cluster.url) as tally:
+
+        @tally.consumer("runs", group="runs", ordered="key", lease_s=600, prefetch=256)
+        async def handle(_message: Message) -> None:
+            leased.append((await tally.admin.describe_group("runs")).queues[0].leased)
+
+        await asyncio.gather(*(tally.publish("runs", number, key="same") for number in range(16 + 24)))
+        await tally.start()
+        await until(lambda: len(leased) == 16 + 24)
+    assert leased[16:] == [24] * 24
 
 
 @pytest.mark.parametrize(("field", "value"), [("suspect", True), ("refundable", False)])

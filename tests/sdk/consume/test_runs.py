@@ -44,6 +44,7 @@ def test_a_keys_messages_share_a_transaction_only_on_request(
     memory_broker, path, monkeypatch, options, has_runs, shares_transactions
 ):
     monkeypatch.setattr(credit, "RUN_S", 1e6)
+    monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 1e6)
     memory_broker.create_topic("t", 1, order="key")
     leased = []
     claimed = []
