@@ -3,6 +3,7 @@
 import argparse
 import math
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -66,6 +67,8 @@ def objections(options: argparse.Namespace) -> Iterator[str]:
 
 def is_commit(name: str) -> bool:
     """Return whether git knows a commit of this name."""
+    if not shutil.which("git"):
+        return False
     command = ["git", "rev-parse", "--verify", "--end-of-options", f"{name}^{{commit}}"]
     return subprocess.run(command, cwd=Path(__file__).parent, capture_output=True, check=False).returncode == 0
 

@@ -185,6 +185,7 @@ async def test_dead_letter_leases_need_a_group_and_have_a_share(node_server):
     await extend("bolt/one")
 
 
+@pytest.mark.needs_linux
 async def test_the_memory_alarm_sheds_new_messages_and_lets_consumers_go_on(node_server):
     server, alarm, acme = node_server, node_server.http.node.node.parts.memory, node_server.headers("acme")
     await server.http.ok("PATCH /v1/topics/bolt/t", json={"topic_class": "critical"}, headers=server.headers("admin"))
