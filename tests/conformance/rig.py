@@ -22,6 +22,7 @@ class Rig:
     broker_link: Link
     database_link: Link
     is_serving: bool = False
+    bypasses_database_link: bool = False
 
     def start(self, database: Database | None = None, *, has_database: bool = True, **settings: object) -> None:
         """Start the service. By default no check comes and no lease ends, so neither can cover for the client."""
@@ -31,7 +32,7 @@ class Rig:
             "database": {
                 "kind": database.dialect.kind,
                 "host": "127.0.0.1",
-                "port": self.database_link.proxy.port,
+                "port": database.server.port if self.bypasses_database_link else self.database_link.proxy.port,
                 "user": database.dialect.user,
                 "name": database.name,
             },

@@ -4,23 +4,29 @@ import itertools
 
 from tests.conformance.program import Transaction
 from tests.conformance.rig import Rig, expect, scenario
+from tests.support.waiting import wait_for
 
 KEY = "merchant"
 EARLIER = 4
 LATER = 3
 SHORT_LEASE_MS = 5_000
+FIRST_RUN_S = 240
+"""While the machine is overloaded, no handler is fast enough for a run."""
 
 
 class Run:
     """A run whose handler is held at the message `middle`, while the consumer has also leased a later one."""
 
-    def __init__(self, rig: Rig, *, has_database: bool = True) -> None:
+    def __init__(self, rig: Rig, *, has_database: bool = True, **settings: object) -> None:
+        """Start the service, and send it messages until it leases a run."""
         self.labels: list[str] = []
         self.calls: list[Transaction] = []
         self._rig = rig
         self._has_database = has_database
-        # A consumer leases runs only once it has seen that its handler is fast.
-        self.middle = rig.program.wait_for("the consumer to lease a run", self._try_to_hold)
+        # A consumer leases runs only once it has seen that its handler is fast, and the proxy would slow it down.
+        rig.bypasses_database_link = True
+        rig.start(has_database=has_database, **settings)
+        self.middle = wait_for("the consumer to lease a run", self._try_to_hold, FIRST_RUN_S)
         self.later = self.labels[-LATER:]
 
     def _try_to_hold(self) -> Transaction | None:
@@ -62,8 +68,7 @@ class Run:
 
 @scenario("busy-keys")
 def fencing_tokens_grow_within_a_run_and_other_keys_pass_it(rig: Rig) -> None:
-    rig.start(workers=2)
-    run = Run(rig)
+    run = Run(rig, workers=2)
     for number in range(3):
         rig.deliver(f"customer-{number}").send("return")
     rig.wait_for("the acknowledgements before the held message", lambda: rig.broker.lag() == 1 + LATER)
@@ -75,7 +80,6 @@ def fencing_tokens_grow_within_a_run_and_other_keys_pass_it(rig: Rig) -> None:
 
 @scenario("busy-keys")
 def a_failure_in_a_run_uses_only_its_own_attempt(rig: Rig) -> None:
-    rig.start()
     run = Run(rig)
     run.middle.write()
     run.middle.send("throw")
@@ -86,7 +90,6 @@ def a_failure_in_a_run_uses_only_its_own_attempt(rig: Rig) -> None:
 @scenario("busy-keys")
 def a_failed_last_attempt_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
     rig.broker.allow_attempts(1)
-    rig.start()
     run = Run(rig)
     run.middle.send("throw")
     run.finish(is_middle_dead=True)
@@ -94,7 +97,6 @@ def a_failed_last_attempt_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
 
 @scenario("busy-keys")
 def a_rejection_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
-    rig.start()
     run = Run(rig)
     run.middle.write()
     run.middle.send("reject")
@@ -103,7 +105,6 @@ def a_rejection_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
 
 @scenario("busy-keys")
 def a_postponed_message_holds_up_the_rest_of_its_run(rig: Rig) -> None:
-    rig.start()
     run = Run(rig)
     run.middle.send("postpone", delay_ms=100)
     run.apply(run.expect_middle_again(attempt=1))
@@ -112,8 +113,7 @@ def a_postponed_message_holds_up_the_rest_of_its_run(rig: Rig) -> None:
 
 @scenario("busy-keys")
 def a_kill_in_a_run_repeats_no_effect(rig: Rig) -> None:
-    rig.start(lease_ms=SHORT_LEASE_MS)
-    run = Run(rig)
+    run = Run(rig, lease_ms=SHORT_LEASE_MS)
     run.middle.write()
     rig.program.kill()
     rig.start()
@@ -123,8 +123,7 @@ def a_kill_in_a_run_repeats_no_effect(rig: Rig) -> None:
 @scenario("busy-keys")
 def a_consumer_that_was_paused_in_a_run_keeps_the_order(rig: Rig) -> None:
     """It wakes with the remains of the old lease, and gets the same messages under a new one."""
-    rig.start(lease_ms=SHORT_LEASE_MS)
-    run = Run(rig)
+    run = Run(rig, lease_ms=SHORT_LEASE_MS)
     with rig.program.paused():
         # A stream with credit is leased the key's first message again at once.
         rig.wait_for("the run's lease to end", lambda: rig.broker.undelivered() >= LATER)
@@ -134,7 +133,6 @@ def a_consumer_that_was_paused_in_a_run_keeps_the_order(rig: Rig) -> None:
 
 @scenario("busy-keys")
 def a_shutdown_in_a_run_gives_the_rest_back(rig: Rig) -> None:
-    rig.start()
     run = Run(rig)
     rig.program.send("stop")
     run.apply(run.middle)
@@ -156,8 +154,7 @@ def a_handler_without_an_inbox_gets_no_runs_by_default(rig: Rig) -> None:
 
 @scenario("runs-without-an-inbox")
 def a_handler_without_an_inbox_may_ask_for_runs(rig: Rig) -> None:
-    rig.start(has_database=False, key_runs=True)
-    run = Run(rig, has_database=False)
+    run = Run(rig, has_database=False, key_runs=True)
     run.middle.send("throw")
     run.apply(run.expect_middle_again(attempt=2))
     run.finish()
