@@ -2,6 +2,9 @@
 
 Every busy shard pays for its own Raft entries and messages, so a node that leads one busy shard spends much less on a
 message than a node that leads three. The favoured shard changes with the broker's time, which all senders know.
+
+A node still needs several shards, so that some can move. The broker cannot choose for the senders, because a frame's
+retry must reach the same shard. Keys fix their queues, so a new topic's queues are spread over the leaders instead.
 """
 
 from __future__ import annotations

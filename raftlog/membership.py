@@ -10,6 +10,9 @@
   that was added for that storage ID.
 - A member with an unknown data directory is bound once to the directory it presents, and no other is accepted later.
 - An invalid encoded configuration is rejected as a whole.
+
+A configuration is a log entry whose payload starts with `ff ff ff ff`, and takes effect when it is appended. A change
+must leave a responsive quorum and one to five voters.
 """
 
 from __future__ import annotations

@@ -13,6 +13,9 @@ for a shard that already exists. A node therefore takes part in a shard's first 
 A shard with one replica skips these checks, because nothing is written to it before the metadata shard exists. The
 checks are also unnecessary when every node holds every shard: a majority of voters is then a majority of bootstrap
 members.
+
+The bootstrap members must agree on each shard's first voters before they have spoken. A formula of their names and
+settings chooses them, so those settings never change. It ignores zones, which may be corrected later.
 """
 
 from __future__ import annotations

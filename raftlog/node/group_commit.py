@@ -9,6 +9,13 @@ In this module, a *batch* is the set of records of one group commit.
 - Any log failure other than a full disk stops group commit permanently.
 - A shard is polled for entries only while it has proposals, and its deadline is recomputed only after it was woken, so
   idle shards cost nothing. A caller that does not know which shard changed wakes all of them.
+
+On a busy node, a group commit waits up to 20 ms for more proposals. A node with spare CPU never waits, because that
+would slow down a lone caller. The lag of the event loop does not show reliably whether the CPU is busy, so the node
+reads the kernel's scheduler statistics.
+
+Syncing on the event loop would save about 5% of the CPU for a lone message. But a slow disk would then stop the node's
+heartbeats, and the node could not transfer its leaderships.
 """
 
 from __future__ import annotations

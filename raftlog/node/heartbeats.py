@@ -9,6 +9,8 @@ tells the follower that the leader is still there.
   and reordering are as harmless as for any heartbeat.
 - A follower that is not in exactly the listed state, or has something to report, declines. The leader then sends it an
   ordinary heartbeat at once.
+
+Letting idle shards go quiet would save more, but needs a second failure detector.
 """
 
 from __future__ import annotations

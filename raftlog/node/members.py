@@ -16,6 +16,8 @@
 - When a member reports having met another copy of this node's data directory, this node stops and records the fact in
   the directory, because peers forget it when they restart. The node also stops, and records why, when a member is in a
   later epoch.
+
+An unknown node's claim cannot be verified, only its certificate. A node certificate carries `tallymq://CLUSTER/NODE`.
 """
 
 from __future__ import annotations

@@ -30,6 +30,12 @@ must not use its member ID again. It stays silent instead, which Raft tolerates 
 | removed, replica still on disk    | `is_removed` and `is_left_over`                                       |
 | removed, discarding the replica   | `is_removed` and `journal.is_discarding`                              |
 | removed, replica gone             | `is_removed` only: no entries, no ID, and a `DISCARDED` storage ID     |
+
+A list of banned member IDs would not work, because the node may have lost the very entry that gave it an ID. Instead,
+messages name the storage ID that a member was added with, and the node answers only to its current one.
+
+A removed replica is deleted whole. Unused, it would keep its segments forever, and dropping only its last entries could
+make the node forget a configuration and vote wrongly.
 """
 
 from __future__ import annotations

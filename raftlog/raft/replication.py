@@ -14,6 +14,9 @@
   commit index.
 
 `Raft` implements the follower's side.
+
+A rejection skips the follower's whole conflicting term, instead of going back to its commit index. After a restart that
+index is only as recent as the last flush, and all later entries would be resent.
 """
 
 from __future__ import annotations

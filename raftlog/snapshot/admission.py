@@ -9,6 +9,8 @@ elsewhere. All shards share one log, so if it runs out of space no shard can wri
   more than a moment, the transfer is aborted, because it retains log segments. It must then be admitted again, so it
   cannot loop.
 - No quorum depends on a new replica. Replicas with state or a vote, and the metadata shard, never wait for space.
+
+The margin is 5% of the disk or 16 times the replica's estimated size, whichever is less.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The node's log replays whatever was not flushed, so a write does no disk I/O. Reads are not cached here: a point read
 measures 2-3 microseconds, which a cache in Python would hardly beat.
+
+RocksDB stalls if it has no space to compact, and then nothing could be trimmed either. Its buffers and first level are
+sized so that the largest compaction fits into half of the default `free_bytes_min`.
 """
 
 from __future__ import annotations

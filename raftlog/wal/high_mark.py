@@ -13,6 +13,9 @@ a torn tail. The high mark lets recovery detect that case.
 The file has two blocks, each with a copy of the mark, and the copy with the higher position counts. While one block is
 being synced, the position is written to the other, because some file systems make a write wait for a block that is on
 its way to disk.
+
+After a crash, even a cut that seems to take only preallocated space resets the replicas. The mark's position may lag,
+so zeros before the cut could be lost records, and the cut proves that the disk has lost something that it had synced.
 """
 
 from __future__ import annotations

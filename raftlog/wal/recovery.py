@@ -1,6 +1,9 @@
 """Log recovery at startup: scan, tell a torn tail from damage, make the tail durable and open a new segment.
 
 Nothing on disk is changed until it is certain that no synced data is missing, or that other replicas can restore it.
+
+The valid records that are kept beyond the synced mark are rewritten, because after a failed sync the kernel may treat
+their pages as clean although they never reached the disk.
 """
 
 from __future__ import annotations

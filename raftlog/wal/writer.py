@@ -1,4 +1,10 @@
-"""Writes group commits to the newest segment, rolls over to new segments and tracks what is synced."""
+"""Writes group commits to the newest segment, rolls over to new segments and tracks what is synced.
+
+- The node writes zeros ahead of small writes, because the first write to a block doubles the cost of `fdatasync` on
+  ext4. Zeroing whole segments would write every byte twice.
+- The node evicts followers' data from the page cache, because only leaders serve consumers. `O_DIRECT` would need
+  aligned copies and would block the writer.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The backups at one URL. A manifest is written after its chunks and deleted before them, so each is complete."""
+"""The backups at one URL. A manifest is written after its chunks and deleted before them, so each is complete.
+
+A chunk of bodies is reused if the needed indexes in its range, and the last of those bodies, are unchanged. Indexes
+alone would not do, because a restored cluster uses them again.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,16 @@ concurrent callers the loop then wakes once for a frame, instead of several time
 Invariant: a `can_wait` function returns True only while the loop is certain to call `open` later, within a bounded
 time. A thread queues its work before it evaluates `can_wait`, and the loop changes the state that `can_wait` reads
 before it calls `open`. Work is therefore never left behind, and no lock is needed.
+
+These choices forgo further savings:
+
+- The loop assigns each delivery to a worker, so key order, suspect messages, timeouts and the release of unhandled
+  messages need no locks. Threads that take deliveries from a queue themselves would save only 3% of a transfer.
+- A prepare does not wait for the other transactions of its process. Larger frames save the nodes a fifth of their CPU
+  time, but the callers are idle meanwhile, and the rate hardly changes. A transaction that holds a contended row would
+  also wait for the very transactions that it blocks.
+- The marker and COMMIT are separate round trips. The marker's INSERT tells whether the transaction runs in the expected
+  database, and COMMIT must not be sent before that is known.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ A message whose key already has rows in the outbox always goes there too, which 
 such rows uses a separate connection, so it sees all committed rows whatever the application's isolation level. The
 query runs while the application holds its row locks, so an earlier writer of the same rows has committed, outbox row
 included.
+
+That query cannot use the application's transaction: on MySQL, a plain read would see an old snapshot, and a locking
+read would take gap locks and deadlock.
 """
 
 from __future__ import annotations

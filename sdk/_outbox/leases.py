@@ -12,6 +12,10 @@ A group has two rows in `tallymq_relay`, which every release has created:
       token is the fencing token for publishes, and its `until_ms` holds the source's id. Half of that id is random, and
       half is a hash of the database, so that a copy of the database does not overwrite what shards remember of the
       original.
+
+LOCKED is the highest possible token. Shippers before 0.3.0 would send published rows again, but they cannot raise that
+token. The lock also needs no new column, so it works on tables that were not migrated. Clocks decide only when another
+shipper tries to take over.
 """
 
 # ruff: noqa: S608 - the SQL holds only constants and "?"

@@ -5,6 +5,9 @@ That holds however many shippers of the group run. `leases` and `shipping` state
 In outbox mode the shipper lingers: after a shipment it keeps the lease and polls quickly for a moment. A shipment then
 costs one database commit and one publish, and the rows of other processes go out as promptly as the rows of its own
 process.
+
+A commit wakes only the shipper of its own process. NOTIFY would wake the others too, but PostgreSQL serializes the
+commits that use NOTIFY. So the shipper lingers for 250 ms instead, and polls every 10 to 40 ms.
 """
 
 from __future__ import annotations

@@ -8,6 +8,9 @@ A shipper that inherits a locked lease therefore takes over the topics of all wa
 their shards (FenceSource), which then reject the previous shipper and reply with the rows that they remember. The new
 shipper deletes those rows instead of sending them again. A shipper that does not know the outcome of its own shipment
 leaves the lease locked, and so recovers in the same way.
+
+A takeover needs the leader of shard 0 and the grant for the topic, without which the topic's rows wait. A shard knows a
+row by its id and a hash, because a database may use an id again after a failover.
 """
 
 from __future__ import annotations

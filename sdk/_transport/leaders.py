@@ -2,6 +2,10 @@
 
 Whatever waits for a node registers a `Wait`, which ends as soon as the routes name another leader. Only such a change
 moves a request: a leader that is merely slow keeps it. If the change might not be pushed, the loop polls for it.
+
+The loop tells a dead node from a busy one by a *probe* on a connection that has been quiet for 1 s. The probe is an
+empty HTTP/2 `SETTINGS` frame, which gRPC acknowledges without running the node's Python code. Pings at that rate would
+make a gRPC server drop the client.
 """
 
 from __future__ import annotations

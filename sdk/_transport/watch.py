@@ -1,4 +1,8 @@
-"""The stream on which one server pushes routes, and the rule for when a client may rely on it instead of polling."""
+"""The stream on which one server pushes routes, and the rule for when a client may rely on it instead of polling.
+
+One server pushes the routes, because the polls of a thousand clients cost more than their messages. A former leader
+that is frozen or cut off may still name itself, so a client whose requests stall at that server asks the others.
+"""
 
 from __future__ import annotations
 

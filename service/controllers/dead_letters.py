@@ -2,6 +2,9 @@
 
 Each shard's leader scans its dead letters periodically. The state machine knows no retention time: the leader names the
 offsets to delete.
+
+The state machine could not decide that, because replicas that applied a batch under 0.1.0 do not know whether it was a
+transaction's.
 """
 
 from __future__ import annotations

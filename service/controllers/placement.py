@@ -3,6 +3,9 @@
 Each shard's leader makes one change at a time and keeps no state, so the next leader continues from the shard's
 configuration. The metadata leader ends an operation once its own replicas, and the leaders of the other shards, show
 that it is complete. Nothing here depends on the client that started the operation.
+
+A shard that has had no leader for a minute does not block an operation. With two nodes dead, the other shards must
+still be repairable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Keeps the list of nodes and their addresses current: first from the settings, then from the replicated registry."""
+"""Keeps the list of nodes and their addresses current: first from the settings, then from the replicated registry.
+
+Bootstrap members have no join token. They enter the registry from the leader's settings, and only before the first
+operation. Otherwise an old configuration file could bring back a removed node.
+"""
 
 from __future__ import annotations
 

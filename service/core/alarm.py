@@ -1,4 +1,8 @@
-"""A timer that many callers set and one task waits for. The earliest time wins, and nothing polls."""
+"""A timer that many callers set and one task waits for. The earliest time wins, and nothing polls.
+
+Most controllers are an `Alarm`: a component that runs one function whenever it is due or woken, and retries it after a
+failure.
+"""
 
 from __future__ import annotations
 

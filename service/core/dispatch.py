@@ -3,6 +3,11 @@
     front -> Router -> (link -> `serve`) -> `run` -> audit -> authorize -> quota -> handler
 
 The audit comes first, so that it can record a denial under the name of the change that was denied.
+
+Streams and pipelined frames (`Broker.subscribe`, `check_session` and `submit_*`) bypass the dispatcher, and call their
+operation's permission directly, once per stream or frame. The quotas on messages and bytes are charged where a frame is
+proposed (`core/produce/frames.py`), which both paths share. The servers' own calls, such as storing audit records or
+exchanging quota usage, have no client, and are registered on the link (`core/forwarding/rpc.py`) without a row.
 """
 
 from __future__ import annotations

@@ -7,4 +7,7 @@
 - `listening` checks addresses and sets up TLS, and `listener` binds the TCP ports of an optional front.
 
 The fronts of MQTT and of RocketMQ's remoting protocol are in `service.features`.
+
+`service/server/fronts.py` lists the fronts that every server has. Fronts do not import each other. One that listens
+with TLS implements `follow_certificates`, so that it serves a renewed certificate without a restart.
 """

@@ -1,4 +1,9 @@
-"""A list of components, which are started in order and stopped in reverse."""
+"""A list of components, which are started in order and stopped in reverse.
+
+If one fails to start, it and those before it are stopped. The ports come first, so that a port in use fails the start
+before the data directory is opened. The fronts come last, so that they drain their calls while everything below them
+still runs.
+"""
 
 from __future__ import annotations
 

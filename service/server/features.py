@@ -1,4 +1,7 @@
-"""Loads each feature of a node when it is first used."""
+"""Loads each feature of a node when it is first used.
+
+A node looks for a feature's keys at startup, and whenever the metadata or its leader changes.
+"""
 
 from __future__ import annotations
 

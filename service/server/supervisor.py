@@ -2,6 +2,8 @@
 
 At shutdown all nodes drain before any exits, because requests in flight need a quorum. A node never outlives its
 supervisor; see `supervised.py`.
+
+Each node exits when its standard input closes, which works on every system, unlike a parent-death signal.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ a redriven one. So a committed offset covers retries too.
 
 A group consumes a queue by offsets or by leases. It can switch once the consumers of the previous kind have no
 unfinished messages on that queue.
+
+Leases and offsets on one cursor would contradict each other, so each offset command claims the cursor for 45 s. After a
+reset, commits are ignored until the consumer pulls from the new offset, because the protocol cannot tell old commits
+from new ones.
 """
 
 from __future__ import annotations

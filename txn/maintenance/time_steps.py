@@ -3,6 +3,18 @@
 A step ahead is recorded as a jump (see `model.jumps`). A step back shortens the latest jumps, and moves the work that
 was scheduled meanwhile back by as much: leases, retries, checks, queue locks and wills. Whatever was to be kept until
 some time is just kept longer, and the timestamps of messages stay as they are.
+
+What relies on timestamps that never decrease is handled as follows after a step back:
+
+- A paged scan moves the scheduled work, beginning in the step's own entry.
+- A half message that was due when prepared leaves its hold queue at the commit, if it is no longer due.
+- Fencing tokens derive from a time that keeps rising, at half speed until the shard's time reaches it.
+- The record that rejects a late coordinator is kept until its deadline has passed even without the recent jumps.
+- A frame's record has been kept, in measured time, for as long as its sender may retry.
+- The binary search of a queue by time may stop early at a timestamp that is ahead, and so skips no message.
+- The horizon of an inbox stays before the step until the group has finished the messages from before it.
+- A mirror orders a key by the splits of its stream before it goes by times, and bounds a group's position by offsets
+  too (`queries.mirror_groups`).
 """
 
 from __future__ import annotations

@@ -12,6 +12,9 @@ rejects the frame until the frame's own deadline does.
 
 A participant on the coordinator's own shard is decided in the same entry, just before the coordinator, and needs no
 RPC.
+
+A FenceState trusts the participant's deadline, because limiting it by the shard's own clock could leave transactions in
+doubt. It names the producer group and the principal, so a faulty producer can break only its own transactions.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ move the record when it becomes visible:
   to the queue that owns its key at that moment. So a key keeps one hold queue, however often the topic grows.
 
 All queues involved are on one shard.
+
+The broker accepts every queue count that a topic has had, because rejecting an old one would fail retries and reorder
+pipelined frames. A queue for each priority keeps cursors and retention unchanged.
 """
 
 from __future__ import annotations

@@ -13,6 +13,8 @@ once.
 | remove: CANCELLING           | no change                        | CANCELLED: the node stays                  |
 
 Each phase has exactly one outcome, so an EndOperation that was proposed for an earlier phase is rejected.
+
+An operation waits only for its own goal, so an unrelated dead node does not block it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Cost is counted in records that are handled individually. Deciding one record can move many, because a coordinator's
 first record stands for its whole transaction. On a key-ordered topic, decided and due records are handled individually.
 On any topic, leases and commands on leases may be too.
+
+The leader splits the work by this estimate, and a split request that stops half-way can be repeated. A transaction's
+part on the coordinator's shard cannot be split, so that part has a limit.
 """
 
 from __future__ import annotations

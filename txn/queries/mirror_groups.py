@@ -5,6 +5,9 @@ a timestamp for each origin, and the target advances the group's cursor over the
 origin's time has stepped back, a later message seems older, so the reported checkpoints also end before the first
 unfinished message. That bounds only one of the origin's queues, so for a stream of several queues the timestamp stays
 before the `Disorder`. In doubt, both leave a message unfinished: it may be delivered twice, but is never skipped.
+
+No table of offsets would be exact: with mirrors in both directions, the two sites interleave their messages
+differently.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 Every frame and every transaction leaves a timer that only deletes its record. Nothing waits for that cleanup, so such
 timers share an entry. Otherwise a lone caller would cause a second entry for each of its own.
+
+Such timers wait for up to a second, or until 64 are due. Leases, retries and delayed messages never wait.
 """
 
 from __future__ import annotations

@@ -47,6 +47,19 @@ A module imports only those in the rows below it, or later in its row:
     link, hooks, intercept            the hooked connection, the adapters' contract, and how methods are overridden
     checkpoints, savepoints, control  the guard's savepoints, the application's, and the kinds of statements
     policy, undone                    the owner's options, and the errors
+
+Rejected alternatives:
+
+- *A proxy, a cursor factory or SQLite's authorizer.* A driver's C functions refuse a proxy, and a block cannot exchange
+  the connection that the program already holds. A cursor factory or an authorizer would replace the program's own
+  factory or authorizer.
+- *A statement at each publish on every driver,* to let the database count the messages. It would end a result that the
+  program is still streaming, and would race with other threads.
+- *A cursor that makes COMMIT fail, from the start of every block.* The isolation level could no longer be chosen inside
+  the block.
+- *`XA START` on MySQL,* which would also stop a stored procedure's COMMIT. It would subject every transaction to the
+  limits of XA in replication, clusters and proxies. Instead, a handler that calls a procedure gets a separate
+  transaction for each message.
 """
 
 from tallymq._db.guard.guard import Guard, call_for_effect, current_guards, guard_of

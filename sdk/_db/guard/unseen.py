@@ -1,6 +1,9 @@
 """With `guard="connection"`, has the database tell what the program did out of the hooks' sight.
 
 Both classes write something through the program's transaction, which then shares the fate of the program's own work.
+
+A savepoint or a local setting shows whether the transaction has ended. On sqlite3 and psycopg2, each publish writes the
+number of messages through the transaction, so a rollback to a savepoint restores that number.
 """
 
 from __future__ import annotations

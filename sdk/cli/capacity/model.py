@@ -1,4 +1,23 @@
-"""Sizes a cluster for a workload. docs/guides/capacity.md explains the formulas; benchmarks/capacity.py checks them."""
+"""Sizes a cluster for a workload. benchmarks/capacity.py checks the formulas.
+
+With R replicas and N nodes left after the loss of one:
+
+- A follower's CPU per message is interpolated by size from the reference costs of sending and of each group's delivery,
+  times the measured ratio of the user's nodes to the reference. A leader takes twice as much.
+- Up to 100 messages a second of each client but the first share no frame. Each adds the cost of its own frames, and its
+  delivery is assumed to add as much as a transaction.
+- A topic on one shard gets 70% of the rate at which its leader uses one core.
+- A node's share of the messages is R / N, and at most all. It leads 1 / N.
+- The efficiency is what a node carries, as a share of what it would among three: the mean of the measured ratios
+  without keys. Above 15 nodes it is extrapolated, with the same loss for each doubling.
+- The sustainable rate is the rate at which each node uses one core, times the efficiency.
+- The nodes are the fewest for which the workload is at most 70% of that rate. Beyond 32, they form several clusters.
+- Three nodes get 4 shards. More get three per node, and shard 0.
+- The data is each message's size plus 20 bytes, and the log's padding to 4 KiB per group commit: up to 10 kB per
+  message and 1.2 MB/s, less as load grows, and at most five times the live data.
+- The disk holds the data at 80% full, plus 2 GiB.
+- A node receives its share. For the shards that it leads, it sends R - 1 replicas and one copy per group.
+"""
 
 from __future__ import annotations
 

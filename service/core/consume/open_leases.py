@@ -6,6 +6,10 @@ it begins to lead, and when the consumer opens a stream.
 
 A report is safe at any time, even if it overtakes deliveries: once the consumer has found a lease incomplete, it gives
 back every later delivery of that lease.
+
+If a new leader sent all open leases again instead, consumers would have to remember what they have finished in order to
+drop the repeats. A report has up to 16,384 ranges for each shard. A server that forwards a `Receive` releases for its
+client. If that server fails itself, nobody knows what the client has received, and the lease has to expire.
 """
 
 from __future__ import annotations

@@ -9,6 +9,9 @@ congestion control:
 - An answer within 25% of the lease grows the window by the answered count (slow start). Slower answers that are still
   in time grow the window by one message per full window. The window is never below one message.
 
+Longer leases or a fixed limit would only move the point of collapse. The Python client acknowledges outside its stream,
+so it protects itself by granting credit only for handled messages.
+
 This module reads no clock. Times are seconds on any monotonic clock.
 """
 

@@ -4,6 +4,9 @@ Concurrent fetches with the same options share a poller. In each *round* it asks
 and without waiting, for as many messages as its callers still want, so nothing is leased that nobody asked for. Between
 rounds it holds one `watch` call per leader. Idle callers therefore cost no traffic of their own, and busy ones
 share Raft entries.
+
+Watching first costs one more round trip. But a long poll at each leader would lease up to the caller's limit on each of
+them, and the surplus would have to be released, at two Raft entries and with a change of order.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""Runs a call on the right node: follows redirects, and retries across leader changes until the caller's deadline."""
+"""Runs a call on the right node: follows redirects, and retries across leader changes until the caller's deadline.
+
+A frame without an identity gets one before its first attempt, so every write can be repeated while its shard changes
+leaders. `OVERLOADED` and `DISK_FULL` go to the client at once, as backpressure.
+
+A long election is worth waiting for, but a partition is not. So a node that has found no leader for 3 s asks a peer.
+The node gives up if that peer names a leader, or if the node reaches no majority. It does not forward the call through
+the peer, because clients have to handle the loss of a node anyway.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Replicates one stream at the target. Its progress is stored in the shard, so a new leader resumes from there."""
+"""Replicates one stream at the target. Its progress is stored in the shard, so a new leader resumes from there.
+
+Restoring the source from a backup moves its offsets back. The epoch would reveal a restore, but not how much was lost,
+and would miss a recreated topic or a copied data directory. So a position includes the visible time of the last message
+read. If the source has a different time at that offset, the mirror continues at the first later message. This assumes
+that the restored cluster's clock is not behind the last replicated message.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Nodes authorize whole topics. A grant on MQTT topics is narrower, so the session's server checks each name and filter
 against it, and only then calls the core with `Principal.over_mqtt`.
+
+Only that server knows the client ID. Nodes trust its check, since it could act as any client anyway.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Stores clients' messages in topics, and their retained copies in the metadata shard.
 
 The retained copy comes last, so that a refused publish changes nothing. A reservation covers the time between the two.
+
+The two are on different shards, and almost every refusal comes from the topic. A new subscriber may get both.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""One connection's hold on an MQTT session."""
+"""One connection's hold on an MQTT session.
+
+Clients reuse packet IDs, so one cannot be the request id of a QoS 2 message. The session saves a random request id
+before the publish, and drops it before PUBCOMP. A connection's QoS 2 messages are stored one at a time, to keep their
+order.
+"""
 
 from __future__ import annotations
 

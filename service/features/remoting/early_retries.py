@@ -3,6 +3,8 @@
 A due retry is stored at the end of its queue. The leader adds it to an earlier pull, and passes over it when the reads
 arrive there. The client sees it under an offset that it has finished, so its progress stands still until the retry is
 finished too. All this is in memory: whenever something is in doubt or forgotten, the stored retry is delivered.
+
+Losing this state costs duplicates, while replicating it would cost a second cursor.
 """
 
 from __future__ import annotations

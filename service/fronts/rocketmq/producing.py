@@ -1,4 +1,11 @@
-"""Sending, recalling and ending transactions."""
+"""Sending, recalling and ending transactions.
+
+Checks go first to the instance that prepared a frame, but a RocketMQ producer may send to one node and hold its
+Telemetry stream on another. The upper half of such a frame's instance is therefore a hash of the client id, and the
+lower half is the server's, which keeps message ids unique. A collision only sends a check to another producer.
+
+The reserved group `TOPIC%rocketmq` is not a valid name, so no other client can prepare in it or receive its checks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Under a real tracing agent, a transfer on each driver leaves the same rows and messages as on the bare driver."""
+"""Under a real tracing agent, a transfer on each driver leaves the same rows and messages as on the bare driver.
+
+Each agent starts before the client, and after its first transactions. `make agents` installs them.
+"""
 
 import pytest
 

@@ -1,4 +1,9 @@
-"""A generated program that any release ran like the bare driver still runs like the bare driver."""
+"""A generated program that any release ran like the bare driver still runs like the bare driver.
+
+The programs have reads, writes, publishes, commits, rollbacks, savepoints, caught errors and settings, with listeners
+and stored methods. `refusals.py` may allow a difference. `SAMPLE_SEED` chooses other programs. Hypothesis shrinks a
+failure, which then goes into `EXAMPLES`.
+"""
 
 import functools
 import random
