@@ -1,6 +1,9 @@
 """Renews leases on behalf of clients that never extend their own, for as long as they show signs of life.
 
 Only the server that delivered a message renews it. A client may settle it anywhere; the next renewal finds that out.
+
+For RocketMQ's push consumers, renewal ends after 30 s of silence, or with the Telemetry stream. This state is not
+replicated: if the server dies, the lease expires.
 """
 
 from __future__ import annotations
