@@ -15,6 +15,24 @@
 
 A record verifies only with the salt and at the offset it was written with. This rejects stale bytes on the disk,
 misdirected writes, and message bodies that imitate records (a client cannot know the salt).
+
+The payloads by kind, where the *synced mark* is the number of the latest group commit that is known to be synced:
+
+- 1, segment: the first record of a file. Format version, segment number, end of the preceding log, last group commit,
+  synced mark.
+- 2, group commit: its first record, on a 4 KiB boundary. Its length, the synced mark, and each shard's record count in
+  this group commit and in the previous one (up to 256 shards). The header's index is the group commit's number.
+- 3, entry: one Raft entry.
+- 4, truncate: none. The shard's entries from the header's index on are removed.
+- 5, hard state: the shard's vote in the header's term.
+- 6, base: generation (u32), configuration. The shard's log starts after the header's index and term.
+- 7, body copy: offset in the entry's payload (u32), then the bytes. Offset 1 marks a `sparse` copy. Replay skips it.
+- 8, seal: none. Written when the node is idle, so that a synced mark covers the previous group commit.
+- 9, loss: storage ID (u64), generation (u32), configuration. The replica starts over.
+- 10, repeat: another copy of an unapplied entry, so that a shard without a quorum does not keep old segments. It does
+  keep them if its unapplied entries exceed 64 MiB, 16,384 entries or an eighth of the free space.
+
+Fields may be appended to kinds 1 and 2.
 """
 
 from __future__ import annotations
