@@ -168,6 +168,12 @@ class BroadcastBuffer:
     async def extend(self, shard: int, works: Sequence[Work], *, begin_attempt: bool = False) -> None:
         """Do nothing: a broadcast consumer has no leases."""
 
+    async def confirm_rejection(self, work: Work) -> None:
+        """Do nothing: a broadcast consumer has no runs."""
+
+    def end_overdue_runs(self, works: Iterable[Work]) -> None:
+        """Do nothing: a broadcast consumer has no runs."""
+
     async def flush(self, timeout_s: float) -> None:
         """Do nothing: a broadcast consumer reports no outcomes."""
 

@@ -33,6 +33,8 @@ log = logging.getLogger("tallymq")
 
 BUFFERED_S_MAX = 1.0
 """Once a message has waited this long for a worker, the buffer is released to the other consumers of the group."""
+REJECTION_WAIT_S_MAX = 1.0
+"""A shard without a leader must not keep a worker from the other shards for longer."""
 
 
 class Taker(Protocol):
@@ -55,6 +57,8 @@ class Buffer:
         self._cluster = cluster
         self._spec = spec
         self._taker = taker
+        self._has_inbox = spec.source is not None
+        """Without an inbox, a program notices what a crash repeats. So its runs stay short, and no ack lingers."""
         self.prefetch = Prefetch(spec)
         self.subscription = Subscription(cluster, spec, self.prefetch, self)
         self.held: dict[Leased, Work] = {}
@@ -138,7 +142,9 @@ class Buffer:
             self._give_back(work)
             return
         self._runs[work.credit, work.leased.queue].add(work)
-        self.prefetch.observe_size(work.size)
+        work.run_deadline = work.extended_time + self._spec.lease_ms / 1000
+        if self._has_inbox:
+            self.prefetch.observe_size(work.size)
         self.work_queue.put(work)
 
     def release_missing(self, leased: messaging_pb2.LeasedRange, shard: int) -> None:
@@ -171,9 +177,7 @@ class Buffer:
             return
         if failure is None:
             self._batchers[work.shard].acknowledge(work.leased, may_linger=self._may_linger(work))
-            if work.next_in_run is not None and self._may_have_expired(work.next_in_run):
-                # The process was paused or cut off, and another consumer may have the key by now.
-                self._release_rest(work)
+            self.prefetch.lengthen_runs()
             return
         self._batchers[work.shard].nack(work.leased, failure)
         has_lease = not (self.is_lost(work) or isinstance(error, StaleAttempt))
@@ -183,14 +187,30 @@ class Buffer:
             self._dead_letters.note(work.message, cause, self._cluster.loop.time())
         if not failure.dead_letter:
             self._end_run(work)
-        elif work.refundable:
-            # The rest must not run before the broker has the rejection, or a crash could bring this message back
-            # after them.
+            if work.next_in_run is not None:
+                self.prefetch.shorten_runs()
+
+    async def confirm_rejection(self, work: Work) -> None:
+        """Right after `settle`: wait until the broker has a rejection, or else end the message's run.
+
+        If the rest of the run were committed first, a crash could bring this message back after it.
+        """
+        if work.lost or not (work.refundable and self._has_inbox):
+            return
+        if work.next_in_run is None or not await self._batchers[work.shard].confirm(REJECTION_WAIT_S_MAX):
             self._release_rest(work)
             self._end_run(work)
 
-    def _may_have_expired(self, work: Work) -> bool:
-        return self._cluster.loop.time() - work.extended_time >= self._spec.lease_ms / 1000
+    def end_overdue_runs(self, works: Iterable[Work]) -> None:
+        """After these messages were handled: release the rest of each run that has outlasted its first lease.
+
+        The process may have been paused, so that another consumer has the key. Or the handler has become slow, and the
+        run would go on long after its group was paused.
+        """
+        for work in works:
+            has_rest = work.next_in_run is not None and work.next_in_run.leased in self.held
+            if has_rest and work.refundable and work.run_deadline <= self._cluster.loop.time():
+                self._release_rest(work)
 
     def _end_run(self, work: Work) -> None:
         """Skip the later messages of the same key and lease, also those that are still on their way."""
@@ -216,8 +236,9 @@ class Buffer:
         if work.suspect or not work.refundable:
             return False
         is_fresh = self._cluster.loop.time() - work.extended_time < self._spec.lease_ms / 2000
-        frees_key = work.message.attempt_token and (work.next_in_run is None or work.next_in_run.lost)
-        return is_fresh and not frees_key and self._cluster.settings.transport.lingers
+        is_within_run = self._has_inbox and work.next_in_run is not None and not work.next_in_run.lost
+        is_urgent = work.message.attempt_token and not is_within_run
+        return is_fresh and not is_urgent and self._cluster.settings.transport.lingers
 
     def _drop(self, work: Work) -> None:
         if self.held.pop(work.leased, None) is not None:

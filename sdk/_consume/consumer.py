@@ -120,6 +120,7 @@ class Consumer:
             self._none_busy.clear()
             try:
                 await self._handle_all(worker, works)
+                self._buffer.end_overdue_runs(works)
             finally:
                 self._reserved.pop(worker, None)
                 self._buffer.work_queue.done(works)
@@ -232,9 +233,7 @@ class Consumer:
             except Postpone as postpone:
                 self._buffer.settle(work, Nack(delay_ms=_delay_ms(postpone.delay_s), keeps_attempt=True))
             except Exception as error:  # noqa: BLE001 - whatever a handler or a driver raises, the attempt has failed
-                with worker.in_span_of(work.message):
-                    self._buffer.settle(work, _nack_for(work.message, error), error)
-                self._count("rejected" if isinstance(error, Reject) else "failed")
+                await self._fail(worker, work, error)
             else:
                 self._buffer.settle(work, None)
                 self._count("applied" if is_new else "duplicate")
@@ -243,6 +242,15 @@ class Consumer:
                 # attempt too.
                 await self._buffer.flush_shard(work.shard)
         return is_new
+
+    async def _fail(self, worker: Worker, work: Work, error: Exception) -> None:
+        with worker.in_span_of(work.message):
+            self._buffer.settle(work, _nack_for(work.message, error), error)
+        if isinstance(error, Reject):
+            self._count("rejected")
+            await self._buffer.confirm_rejection(work)
+        else:
+            self._count("failed")
 
     async def _call(
         self,
@@ -279,7 +287,7 @@ class Consumer:
                 messages = await _readable(worker, works) if instead is None else [instead]
                 return await self._outage.handle(worker, messages, any_lost, can_wait)
             finally:
-                self._buffer.prefetch.observe(max(0.0, worker.ended_time - began) / len(works))
+                self._buffer.prefetch.observe(max(0.0, worker.ended_time - began) / len(works), len(works))
         finally:
             slow.cancel()
             for work in works:

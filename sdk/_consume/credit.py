@@ -19,7 +19,7 @@ ORDERED_NODE_RECORDS_MIN = 32
 """Lower than NODE_RECORDS_MIN, because nothing else limits the messages that wait behind their key."""
 RECORDS_PER_WORKER = 4
 KEY_RECORDS_MAX = 16
-"""The shortest run that a consumer with `ordered="key"` asks for. Nodes before 0.7.0 keep to this length."""
+"""The shortest run that a consumer with `ordered="key"` asks for. Longer ones need an inbox, and nodes of 0.7.0."""
 RUN_S = 0.25
 """A run has as many messages of one key as a worker gets through in this time."""
 RUN_RECORDS_MAX = 128
@@ -50,20 +50,33 @@ class Prefetch:
         """How many messages of one key to lease at once; 0 until a message of a key-ordered topic was handled."""
         self._record_bytes = 0.0
         """The moving average of the sizes given to `observe_size`."""
+        self._keys_per_call = 1.0
+        """The moving average of how many runs a worker advances at once: more than one under group commit."""
+        self._run_limit = RUN_RECORDS_MAX
+
+    def shorten_runs(self) -> None:
+        """Record that a failure has cut a run short. If most messages fail, long runs would only come again."""
+        self._run_limit //= 2
+
+    def lengthen_runs(self) -> None:
+        """Record that a message has succeeded."""
+        self._run_limit = min(self._run_limit + 1, RUN_RECORDS_MAX)
 
     def observe_size(self, size: int) -> None:
         """Record the size of a message that could be part of a run."""
         previous = self._record_bytes or size
         self._record_bytes = previous + SMOOTHING * (size - previous)
 
-    def observe(self, message_s: float) -> None:
-        """Record how long a handler took per message."""
+    def observe(self, message_s: float, count: int = 1) -> None:
+        """Record how long a handler took per message, in a call with `count` messages."""
         previous = message_s if self._message_s is None else self._message_s
         self._message_s = previous + SMOOTHING * (message_s - previous)
         if self._spec.prefetch is None:
             buffered = int(self._spec.concurrency * BUFFER_S / max(self._message_s, 1e-6))
             self.target = min(self.in_handlers + buffered, self._target_max)
         if self._record_bytes:
+            if not self._spec.ordered:
+                self._keys_per_call += SMOOTHING * (count - self._keys_per_call)
             self._size_runs(self._message_s)
 
     def _size_runs(self, message_s: float) -> None:
@@ -71,10 +84,11 @@ class Prefetch:
         spec = self._spec
         shortest = KEY_RECORDS_MAX if spec.ordered == "key" else 1
         room = min(CREDIT_BYTES / 2 / self._record_bytes, spec.prefetch or math.inf)
-        fitting = min(RUN_RECORDS_MAX, RUN_S / max(message_s, 1e-6), room / spec.concurrency)
-        self.run_max = max(shortest, int(fitting))
+        fitting = min(self._run_limit, RUN_S / max(message_s, 1e-6), room / spec.concurrency)
+        # A group commit takes one message of each key, so a few long runs would leave its transactions nearly empty.
+        self.run_max = max(shortest, int(fitting / self._keys_per_call))
         if spec.prefetch is None:
-            self.node_max = self._node_base + spec.concurrency * (self.run_max - shortest)
+            self.node_max = self._node_base + spec.concurrency * max(0, int(fitting) - shortest)
 
     def limit(self, count: int | None) -> None:
         """Ask for no more than `count` messages from now on."""

@@ -197,6 +197,7 @@ class OutcomeBatcher:
         self._back: dict[Nack, list[Leased]] = {}
         self._released: list[Leased] = []
         self._cut_short: list[Leased] = []
+        self._confirmations: list[asyncio.Future[bool]] = []
         self._wake = asyncio.Event()
         self._urgent = asyncio.Event()
         self._idle = asyncio.Event()
@@ -234,6 +235,13 @@ class OutcomeBatcher:
         if self._done:
             self._urgent.set()
         await self._idle.wait()
+
+    async def confirm(self, timeout_s: float) -> bool:
+        """Return whether the broker takes the outcome that was just queued within `timeout_s`."""
+        confirmation: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._confirmations.append(confirmation)
+        await asyncio.wait([confirmation], timeout=timeout_s)
+        return confirmation.done() and confirmation.result()
 
     async def close(self) -> None:
         """Stop, and drop what is still queued."""
@@ -274,6 +282,8 @@ class OutcomeBatcher:
             back, self._back = self._back, {}
             released, self._released = self._released, []
             cut_short, self._cut_short = self._cut_short, []
+            confirmations, self._confirmations = self._confirmations, []
+            is_reported = True
             try:
                 # Acknowledgements first: the broker forgets the attempt and the delay of a nack while an earlier
                 # message of its key is still leased.
@@ -288,5 +298,8 @@ class OutcomeBatcher:
                     await self._calls.extend(self._shard, cut_short, LEASE_MS_MIN)
             except TallyError as error:
                 log.warning("Could not report outcomes, so the messages will be delivered again: %s", error)
+                is_reported = False
+            for confirmation in confirmations:
+                confirmation.set_result(is_reported)
             if not (self._done or self._back or self._released or self._cut_short):
                 self._idle.set()

@@ -83,6 +83,8 @@ class Work:
     has_credit: bool = True
     next_in_run: Work | None = field(default=None, repr=False)
     """The next message of the same key and lease."""
+    run_deadline: float = math.inf
+    """The loop time after which the rest of its run is given back."""
 
     def return_credit(self) -> None:
         """Stop counting the message against its node's credit. Idempotent."""

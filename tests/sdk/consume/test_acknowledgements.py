@@ -97,23 +97,47 @@ async def test_a_key_does_not_wait_for_the_interval(cluster: Cluster, monkeypatc
 
 
 async def test_a_run_is_acknowledged_together_and_the_next_is_longer(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+    cluster: Cluster, path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(leases, "ACK_INTERVAL_S", 1e6)
     monkeypatch.setattr("tallymq._consume.credit.RUN_S", 1e6)
     monkeypatch.setattr("tallymq._consume.buffer.BUFFERED_S_MAX", 1e6)
     cluster.create_topic("runs", queue_count=1, order="key")
     leased: list[int] = []
-    async with AsyncTally(cluster.url) as tally:
+    async with AsyncTally(cluster.url, inbox=f"sqlite:///{path}") as tally:
 
         @tally.consumer("runs", group="runs", ordered="key", lease_s=600, prefetch=256)
-        async def handle(_message: Message) -> None:
+        async def handle(_message: Message, db) -> None:
             leased.append((await tally.admin.describe_group("runs")).queues[0].leased)
 
         await asyncio.gather(*(tally.publish("runs", number, key="same") for number in range(16 + 24)))
         await tally.start()
         await until(lambda: len(leased) == 16 + 24)
     assert leased[16:] == [24] * 24
+
+
+async def test_a_run_without_an_inbox_stays_short_and_is_acknowledged_at_once(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leases, "ACK_INTERVAL_S", 1e6)
+    monkeypatch.setattr("tallymq._consume.credit.RUN_S", 1e6)
+    cluster.create_topic("short", queue_count=1, order="key")
+    count = 16 + 24
+    leased: list[int] = []
+    async with AsyncTally(cluster.url) as tally:
+
+        @tally.consumer("short", group="short", ordered="key", lease_s=600, prefetch=256)
+        async def handle(message: Message) -> None:
+            while True:
+                (queue,) = (await tally.admin.describe_group("short")).queues
+                if queue.lag == count - message.offset:
+                    leased.append(queue.leased)
+                    return
+
+        await asyncio.gather(*(tally.publish("short", number, key="same") for number in range(count)))
+        await tally.start()
+        await until(lambda: len(leased) == count)
+    assert max(leased) == 16
 
 
 @pytest.mark.parametrize(("field", "value"), [("suspect", True), ("refundable", False)])

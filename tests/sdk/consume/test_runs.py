@@ -32,6 +32,15 @@ def test_a_run_follows_the_handlers_speed_and_leaves_credit_for_each_worker(orde
     assert prefetch.node_max >= 4 * expected
 
 
+@pytest.mark.parametrize("key_count", [2, 10, 100])
+def test_runs_leave_credit_for_more_keys_than_a_group_commit_has(key_count):
+    prefetch = credit.Prefetch(ConsumerSpec("t", "g", print, None, 1, None, 30_000, True, None, batch=100))
+    prefetch.observe_size(100)
+    for _ in range(20):
+        prefetch.observe(0.0001, key_count)
+    assert prefetch.node_max // prefetch.run_max > key_count
+
+
 @pytest.mark.parametrize(
     ("options", "has_runs", "shares_transactions"),
     [
@@ -82,33 +91,36 @@ async def test_a_hung_run_that_has_all_the_credit_makes_room_for_other_keys(memo
     assert handled == [(number, 1) for number in range(7)]
 
 
-async def test_a_run_goes_on_only_once_the_broker_has_its_rejection():
-    handled = []
+@pytest.mark.parametrize(("wait_s", "lease_count"), [(WAIT_S, 1), (0, 2)])
+async def test_a_run_goes_on_only_once_the_broker_has_its_rejection(path, monkeypatch, wait_s, lease_count):
+    monkeypatch.setattr(buffer, "REJECTION_WAIT_S_MAX", wait_s)
+    monkeypatch.setattr(buffer, "BUFFERED_S_MAX", 1e6)
+    tokens = {}
     before_rejection = []
 
     async def delay_rejection(method):
         if method == "NegativeAcknowledge":
-            for _ in range(20):
-                await asyncio.sleep(0)
-            before_rejection.extend(handled)
+            await asyncio.sleep(0.1)
+            before_rejection.extend(tokens)
 
     with FaultyBroker() as broker:
         broker.on_call = delay_rejection
         broker.create_topic("t", 1, order="key")
-        async with AsyncTally(broker.url) as tally:
+        async with AsyncTally(broker.url, inbox=f"sqlite:///{path}") as tally:
 
             @tally.consumer("t", group="g", ordered="key")
-            async def handle(message):
+            async def handle(message, db):
                 if message.json() == 1:
                     raise Reject("bad")
-                handled.append(message.json())
+                tokens[message.json()] = message.attempt_token
 
             for number in range(4):
                 await tally.publish("t", number, key="it")
             await tally.start()
-            await until(lambda: len(handled) == 3)
+            await until(lambda: len(tokens) == 3)
     assert before_rejection == [0]
-    assert handled == [0, 2, 3]
+    assert list(tokens) == [0, 2, 3]
+    assert len(set(tokens.values())) == lease_count
 
 
 @pytest.mark.soak
