@@ -12,6 +12,7 @@ const (
 // Without HandlerOptions.KeyRuns or key order, each message is a run of its own. consumer.mu guards the fields.
 type keyRun struct {
 	keyHash, lease uint64
+	arrived        time.Time
 	// received counts its messages so far. The first may be finished before the last arrives.
 	received     uint64
 	waiting      []*work
@@ -39,7 +40,7 @@ func (s *subscription) runOf(message leased, keyHash uint64) *keyRun {
 		s.arriving[message.queue] = latest
 	}
 	if latest.runs[keyHash] == nil {
-		latest.runs[keyHash] = &keyRun{keyHash: keyHash, lease: message.lease}
+		latest.runs[keyHash] = &keyRun{keyHash: keyHash, lease: message.lease, arrived: time.Now()}
 	}
 	return latest.runs[keyHash]
 }
@@ -138,7 +139,9 @@ func (k *consumer) runSize() int {
 // finish queues the outcome of a message that was taken from the backlog. Unless it has succeeded, the rest of its run
 // is given back. The caller holds k.mu.
 func (k *consumer) finish(w *work, err error) {
-	if err != nil || w.isLost || k.stopping.Err() != nil {
+	// If the handler has become slow, the run would go on long after its group was paused.
+	isOverdue := time.Since(w.run.arrived) > k.options.Lease
+	if err != nil || w.isLost || isOverdue || k.stopping.Err() != nil {
 		w.run.isCancelled = true
 	}
 	dropped := k.backlog.finish(w.run)

@@ -20,7 +20,7 @@ type runRig struct {
 
 func newRunRig(t *testing.T) runRig {
 	k := &consumer{
-		options: HandlerOptions{KeyRuns: true}, stopping: context.Background(), held: map[leased]*work{},
+		options: HandlerOptions{KeyRuns: true, Lease: time.Hour}, stopping: context.Background(), held: map[leased]*work{},
 		backlog: backlog{byKey: map[uint64]*keyRun{}}, runSizeMax: keyRunMax,
 	}
 	return runRig{consumer: k, t: t, stream: &subscription{arriving: map[uint32]arrivingLease{}}, reporter: &reporter{}}
@@ -79,6 +79,14 @@ func TestLaterLeaseCancelsTheRemainsOfAnEarlierOne(t *testing.T) {
 	r.deliver(100, 2, "a")
 	r.finish(running, nil)
 	r.expect(r.drain(), "[0:200]")
+}
+
+func TestRunEndsWithItsFirstLease(t *testing.T) {
+	r := newRunRig(t)
+	r.deliver(100, 0, "a", "a", "a")
+	r.backlog.ready[0].arrived = time.Now().Add(-2 * r.options.Lease)
+	r.expect(r.drain(), "[0:100]")
+	r.expect(len(r.reporter.queued.released), 2)
 }
 
 func TestRunSizeFollowsSpeedFailuresAndBytes(t *testing.T) {

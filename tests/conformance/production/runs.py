@@ -1,6 +1,7 @@
 """The scenarios for the middle of a run: several messages of one key that a consumer has leased at once."""
 
 import itertools
+import time
 
 from tests.conformance.program import Transaction
 from tests.conformance.rig import Rig, expect, scenario
@@ -93,6 +94,34 @@ def a_failed_last_attempt_in_a_run_makes_one_dead_letter(rig: Rig) -> None:
     run = Run(rig)
     run.middle.send("throw")
     run.finish(is_middle_dead=True)
+
+
+@scenario("busy-keys")
+def runs_shrink_while_every_message_fails(rig: Rig) -> None:
+    rig.broker.allow_attempts(1)
+    run = Run(rig)
+    run.apply(run.middle)
+    run.finish()
+    labels = [f"bad-{number}" for number in range(24)]
+    rig.broker.send_together(labels, KEY)
+    leased = []
+    for label in labels:
+        handler = rig.program.handler(label=label)
+        leased.append(rig.broker.leased(rig.broker.incoming))
+        handler.send("throw")
+    assert sum(count <= 2 for count in leased) > 6, f"the runs had {leased} messages"
+
+
+@scenario("busy-keys")
+def a_run_that_outlasts_its_first_lease_obeys_the_groups_pause(rig: Rig) -> None:
+    broker = rig.broker
+    run = Run(rig, lease_ms=SHORT_LEASE_MS)
+    broker.admin.update_group(broker.group, paused=True)
+    time.sleep(SHORT_LEASE_MS / 1_000)  # The consumer renews the lease, so no event marks its first end.
+    run.apply(run.middle)
+    rig.wait_for("the rest of the run to come back", lambda: not broker.leased(broker.incoming))
+    broker.admin.update_group(broker.group, paused=False)
+    run.finish()
 
 
 @scenario("busy-keys")

@@ -23,12 +23,15 @@ export class Backlog {
   readonly #waiting = new Map<string, Run>();
   /** For each key with a running message, the rest of that message's run. */
   readonly #busy = new Map<string, Run>();
-  readonly #followers = new WeakSet<Received>();
+  /** The messages that came behind another of their key, and when. */
+  readonly #followers = new WeakMap<Received, number>();
   #waitingCount = 0;
   #waitingBytes = 0;
   #finishedAt: number[] = [];
   /** Undefined until a message that could be part of a run has been handled. */
   #averageMs: number | undefined;
+  /** Halved whenever a run is cut short. If most messages fail, long runs would only be delivered again and again. */
+  #runLengthLimit = RUN_LENGTH_MAX;
 
   /** @param countWorkers - returns the number of workers that can take messages */
   constructor(
@@ -59,7 +62,7 @@ export class Backlog {
   get runLength(): number {
     if (this.#averageMs === undefined || this.#waitingBytes >= BYTES_MAX) return 1;
     const bySpeed = Math.floor(RECENT_MS / this.#averageMs);
-    return Math.max(1, Math.min(bySpeed, RUN_LENGTH_MAX, WAITING_MAX - this.#waitingCount));
+    return Math.max(1, Math.min(bySpeed, this.#runLengthLimit, WAITING_MAX - this.#waitingCount));
   }
 
   /** Adds the messages of one reply. Removes and returns what is left of their keys' earlier leases, which have ended. */
@@ -68,7 +71,7 @@ export class Backlog {
     for (const message of messages) {
       const key = this.#keyOf(message);
       const run = this.#waiting.get(key) ?? [];
-      if (run.length > 0) this.#followers.add(message);
+      if (run.length > 0) this.#followers.set(message, now());
       run.push(message);
       this.#waiting.set(key, run);
       this.#waitingCount++;
@@ -102,9 +105,14 @@ export class Backlog {
     this.changed.notify();
   }
 
-  /** Returns whether the message came behind another of its key. */
-  isFollower(message: Received): boolean {
-    return this.#followers.has(message);
+  /** Notes that a message has succeeded. */
+  lengthenRuns(): void {
+    this.#runLengthLimit = Math.min(this.#runLengthLimit + 1, RUN_LENGTH_MAX);
+  }
+
+  /** Returns when the message arrived, if it came behind another of its key. */
+  followsSince(message: Received): number | undefined {
+    return this.#followers.get(message);
   }
 
   /** Returns whether more of a running message's run waits. */
@@ -114,7 +122,9 @@ export class Backlog {
 
   /** Removes the rest of a running message's run, but no later lease of its key. */
   removeFollowers(message: Received): Received[] {
-    return this.hasFollowers(message) ? this.#remove(this.#keyOf(message)) : [];
+    if (!this.hasFollowers(message)) return [];
+    this.#runLengthLimit = Math.ceil(this.#runLengthLimit / 2);
+    return this.#remove(this.#keyOf(message));
   }
 
   removeWaiting(): Received[] {

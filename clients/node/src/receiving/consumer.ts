@@ -22,7 +22,7 @@ const OUTAGE_PAUSE_MS = 1_000;
 const LAST_REPLY_MS = 250;
 const SLOW_AFTER_LEASES = 4;
 
-/** Why a handler has not begun: its run's lease may be lost, or a stop or a failed call has interrupted it. */
+/** Why a handler has not begun: its run has ended, or a stop or a failed call has interrupted it. */
 type Skipped = { kind: "lost" | "interrupted" };
 
 /** What the consumers of one client share. */
@@ -182,7 +182,7 @@ export class Consumer<Tx> {
     const leave = await this.shared.gate.enter({ topic, isSuspect: message.suspect, leaseMs }, stopping);
     try {
       if (stopping.aborted) return { kind: "interrupted" };
-      if (this.#backlog.isFollower(message) && this.#leases.mayBeLost(message)) return { kind: "lost" };
+      if (this.#hasRunEnded(message)) return { kind: "lost" };
       if (message.suspect && !(await this.#leases.beginAttempt(message))) return { kind: "interrupted" };
       worker.busySince = now();
       return await this.shared.tracing.process(message, group, () => this.#attempt(message, worker));
@@ -190,6 +190,12 @@ export class Consumer<Tx> {
       worker.busySince = undefined;
       leave();
     }
+  }
+
+  /** A run lasts for one lease at most, or a handler that has become slow would go on long after its group's pause. */
+  #hasRunEnded(message: Received): boolean {
+    const since = this.#backlog.followsSince(message);
+    return since !== undefined && (now() - since > this.subscription.leaseMs || this.#leases.mayBeLost(message));
   }
 
   /** Runs inside the message's span, and so logs a failure itself. */
@@ -213,6 +219,7 @@ export class Consumer<Tx> {
     if (outcome.kind === "applied" || outcome.kind === "duplicate") {
       this.shared.problems.clear(this.#handling);
       this.#leases.acknowledge(message, backlog.hasFollowers(message));
+      backlog.lengthenRuns();
     } else if (outcome.kind === "failed") {
       this.shared.problems.clear(this.#handling);
       void this.#leases.fail(message, outcome.error, backlog.removeFollowers(message));

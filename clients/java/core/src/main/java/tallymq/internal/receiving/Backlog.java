@@ -38,6 +38,8 @@ final class Backlog {
     private long waitingBytes;
     /** The moving average of a handler's time, or 0 until it is measured. */
     private double handlingNanos;
+    /** Halved whenever a run is cut short. If most messages fail, long runs would only be delivered again and again. */
+    private int runLengthLimit = RUN_LENGTH_MAX;
 
     private Deadline pausedUntil = Deadline.after(Duration.ZERO);
     private boolean closed;
@@ -80,13 +82,14 @@ final class Backlog {
         if (handlingNanos == 0) {
             return 1;
         }
-        return Ints.constrainToRange((int) (RECENT.toNanos() / handlingNanos), 1, RUN_LENGTH_MAX);
+        return Ints.constrainToRange((int) (RECENT.toNanos() / handlingNanos), 1, runLengthLimit);
     }
 
-    /** Notes the time of a message that may come in runs. */
+    /** Notes the time of a successful message that may come in runs. */
     synchronized void measure(Duration handling) {
         double weight = handlingNanos == 0 ? 1 : NEWEST_WEIGHT;
         handlingNanos += weight * (handling.toNanos() - handlingNanos);
+        runLengthLimit = Math.min(runLengthLimit + 1, RUN_LENGTH_MAX);
     }
 
     /** Adds a run. Removes and returns what is left of the key's previous one, whose lease must have ended. */
@@ -149,6 +152,9 @@ final class Backlog {
     }
 
     synchronized List<Received> removeRest(Run run) {
+        if (!run.waiting.isEmpty()) {
+            runLengthLimit = Math.max(1, runLengthLimit / 2);
+        }
         return removeAll(List.of(run));
     }
 

@@ -46,6 +46,17 @@ class BacklogTest {
     }
 
     @Test
+    void runsShrinkWhenTheyAreCutShortAndGrowWithEachSuccess() throws Exception {
+        backlog.measure(Duration.ofMillis(1));
+        Run failed = run(3, 0);
+        backlog.add(failed);
+        backlog.removeRest(failed);
+        assertThat(backlog.awaitRoom().perKey()).isEqualTo(64);
+        backlog.measure(Duration.ofMillis(1));
+        assertThat(backlog.awaitRoom().perKey()).isEqualTo(65);
+    }
+
+    @Test
     void aFailedAcknowledgementEndsItsRun() {
         Run run = run(3, 0);
         var isStored = new CompletableFuture<Boolean>();
