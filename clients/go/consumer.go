@@ -330,6 +330,10 @@ func (k *consumer) attempt(w *work) error {
 	case k.handling.Err() != nil || k.stopping.Err() != nil && errors.Is(err, ErrClosed):
 		return errGiveBack // The shutdown has interrupted the handler.
 	case verdictOf(err).keepsAttempt:
+		if verdictOf(err).lacksUnit {
+			k.logRarely(slog.LevelWarn, "tallymq: a message was postponed by less than 1 ms, so it comes again at once; "+
+				"give the delay a unit, as in Postpone(30*time.Second)", err)
+		}
 	case isBrokerOutage(err):
 		return &outage{cause: err}
 	default:

@@ -17,6 +17,7 @@ type verdict struct {
 	deadLetter   bool
 	keepsAttempt bool
 	isDecline    bool
+	lacksUnit    bool // the delay looks like a plain number, which Go takes for nanoseconds
 }
 
 func (v *verdict) Error() string {
@@ -64,7 +65,12 @@ func RetryAfter(delay time.Duration, cause error) error {
 //
 // While a node or gateway is older than 0.7.0, it acts like RetryAfter, and the client logs an error.
 func Postpone(delay time.Duration) error {
-	return &verdict{cause: errPostponed, delay: min(max(delay, time.Millisecond), retryDelayMax), keepsAttempt: true}
+	return &verdict{
+		cause:        errPostponed,
+		delay:        min(max(delay, time.Millisecond), retryDelayMax),
+		keepsAttempt: true,
+		lacksUnit:    delay > 0 && delay < time.Millisecond,
+	}
 }
 
 // Decline returns an error with which a participant refuses a saga's action. The handler's work is rolled back, the

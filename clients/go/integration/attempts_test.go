@@ -45,6 +45,15 @@ func TestPostponingIsNoFailureInSpansOrLogs(t *testing.T) {
 	equal(t, attributeOf(span, "messaging.tallymq.outcome"), "Postpone")
 	equal(t, attributeOf(span, "error.type"), "")
 	equal(t, w.countLogs("a message failed"), 0)
+	equal(t, w.countLogs("give the delay a unit"), 0)
+}
+
+func TestPostponingWithoutUnitWarns(t *testing.T) {
+	w := newWorld(t)
+	client := w.client(tallymq.Config{})
+	w.consume(client, tallymq.HandlerOptions{}, func(context.Context, *tallymq.Delivery) error { return tallymq.Postpone(30) })
+	w.publish(client, "k", "")
+	eventually(t, "the warning", func() bool { return w.countLogs("give the delay a unit") > 0 })
 }
 
 // TestAloneCannotPostpone needs a cluster with a node before 0.7.0.
