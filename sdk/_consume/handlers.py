@@ -33,7 +33,7 @@ from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
-from tallymq.types import Decline, Message, Postpone, Retry
+from tallymq.types import Decline, Message, Postpone, Reject, Retry, RetryLater
 
 log = logging.getLogger("tallymq")
 
@@ -380,11 +380,11 @@ class Worker:
             result = self._spec.handler(*self._arguments(call, messages, database))
             if not inspect.isawaitable(result):
                 reject_generator(result)
-                return result
+                return self._warn_if_verdict(result)
             if not self._spec.async_client:
-                return asyncio.run(finish(result))
+                return self._warn_if_verdict(asyncio.run(finish(result)))
             call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
-            return call.on_loop.result()
+            return self._warn_if_verdict(call.on_loop.result())
 
         def run(messages: Sequence[Message], *database: object) -> None:
             call.begin()
@@ -429,11 +429,11 @@ class Worker:
         if not inspect.isawaitable(result):
             raise TypeError("The handler has an async inbox but returned nothing to await.")
         if self._spec.timeout_s is None:
-            return await finish(await result)
+            return self._warn_if_verdict(await finish(await result))
         call.begin()
         try:
             async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                return await finish(await result)
+                return self._warn_if_verdict(await finish(await result))
         except TimeoutError as error:
             if timeout.expired():
                 raise self._timed_out() from error
@@ -446,6 +446,16 @@ class Worker:
     def _interceptor_of(self, messages: Sequence[Message]) -> Interceptor | None:
         interceptor = self._spec.interceptor
         return interceptor if interceptor is not None and any(map(interceptor.concerns, messages)) else None
+
+    def _warn_if_verdict(self, result: object) -> object:
+        """Return a handler's result, with a warning if it is an exception that only has an effect when raised."""
+        if isinstance(result, (Postpone, Reject, RetryLater)):
+            log.warning(
+                "The handler of %s returned %s, which has no effect. Raise it instead.",
+                self._spec.topic,
+                type(result).__name__,
+            )
+        return result
 
     def _calls(self, call: Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
         """Return the calls of the handler in one transaction: one, or with group commit one for each message."""

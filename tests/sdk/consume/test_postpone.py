@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tallymq import Postpone, Retry, Tally
+from tallymq import Postpone, Reject, Retry, RetryLater, Tally
 from tallymq._consume.leases import CANNOT_POSTPONE
 from tests.compatibility.releases import VERSION_0_6, export
 from tests.support.nodes import Cluster
@@ -47,6 +47,21 @@ def test_only_the_postponed_message_waits_and_it_keeps_its_last_attempt(memory_b
     assert attempts == {(1, True)}
     assert "failed" not in caplog.text
     assert "dead letter" not in caplog.text
+
+
+@pytest.mark.parametrize("verdict", [Postpone, Reject, RetryLater])
+def test_returning_a_verdict_instead_of_raising_it_warns(memory_broker, caplog, verdict):
+    memory_broker.create_topic("t", 1)
+    with Tally(memory_broker.url, service="g") as tally:
+
+        @tally.consumer("t")
+        def poll(message):
+            return verdict(30)
+
+        tally.publish("t", 1)
+        tally.start()
+        memory_broker.wait_until_idle(WAIT_S)
+    assert f"returned {verdict.__name__}, which has no effect" in caplog.text
 
 
 def test_the_delay_is_seconds_or_a_timedelta():
