@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from tallymq._consume.handlers import ConsumerSpec, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, RunAlone
 from tallymq._consume.interceptor import Failed, Interceptor
+from tallymq._db.guard.undone import EndedOutOfSight
 from tallymq._inbox.causes import Held
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN
@@ -48,7 +49,8 @@ class FinalFailures:
         except _NO_VERDICT:
             raise
         except Reject as error:
-            await self._give_up(interceptor, message, str(error) or "rejected", call)
+            is_undone = not isinstance(error.__cause__, EndedOutOfSight)
+            await self._give_up(interceptor, message, str(error) or "rejected", call, is_undone=is_undone)
             raise
         except Exception as error:
             if message.attempt < await self._last_attempt():
@@ -66,8 +68,12 @@ class FinalFailures:
             reason = str(decline) or "declined"
         return await call(Failed.of(message, reason))
 
-    async def _give_up(self, interceptor: Interceptor, message: Message, reason: str, call: Call) -> None:
-        if interceptor.records_failure(message):
+    async def _give_up(
+        self, interceptor: Interceptor, message: Message, reason: str, call: Call, *, is_undone: bool = True
+    ) -> None:
+        report = interceptor.report(message, reason)
+        # A participant's record tells the saga that nothing has committed, whereas its report leaves that open.
+        if interceptor.records_failure(message) and (is_undone or report is None):
             try:
                 await call(Failed.of(message, reason))
             except _NO_VERDICT:
@@ -76,7 +82,7 @@ class FinalFailures:
                 log.warning("The failure of message %s cannot be recorded: %s", message.id, describe_error(error))
             else:
                 return
-        if (report := interceptor.report(message, reason)) is not None:
+        if report is not None:
             try:
                 await self._engine.publish(report, CALL_S)
             except TallyError as error:

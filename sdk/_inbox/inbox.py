@@ -262,9 +262,11 @@ class Inbox:
             if is_group:
                 raise EndedByHandler from error
             log.error(_FAILED_AFTER_COMMIT, self._group, messages[0].id, type(error).__name__)
-            if not self._may_have_committed and not isinstance(error, Reject):
+            if not self._may_have_committed and not isinstance(error, Reject | EndedOutOfSight):
                 # A retry would find the inbox row, and acknowledge the message.
-                raise Reject(str(ended_out_of_sight())) from error
+                ended = ended_out_of_sight()
+                ended.__cause__ = error
+                raise Reject(str(ended)) from ended
         if isinstance(error, EndedOutOfSight):
             # Each retry would repeat whatever the handler has committed without its inbox row.
             raise Reject(str(error)) from error

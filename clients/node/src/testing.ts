@@ -6,7 +6,7 @@ import type { Engine } from "./engine.js";
 import { runHandler } from "./receiving/handling.js";
 import { Interrupter } from "./receiving/interrupter.js";
 import { Worker } from "./receiving/worker.js";
-import { encodeResult } from "./sagas/protocol.js";
+import { commandForHandler } from "./sagas/protocol.js";
 import { Publisher, type Write } from "./sending/publisher.js";
 import { Database } from "./tables/database.js";
 import { selectMarkers } from "./tables/markers.js";
@@ -81,14 +81,10 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
     for (const subscription of subscriptions) {
       const { handler, timeoutMs } = subscription;
       const worker = new Worker(timeoutMs, options.signal ?? new AbortController().signal);
-      const saga = subscription.sagaParticipant ? command : undefined;
-      await this.#apply(subscription, async (tx) => {
-        const result = await worker.call((signal) =>
-          handler(decode({ ...received, saga }, subscription, signal, this.problems), tx),
-        );
-        // A result that a saga would refuse fails the test too.
-        if (saga?.phase === "action") encodeResult(result);
-      });
+      const saga = subscription.sagaParticipant && command ? commandForHandler(command) : undefined;
+      await this.#apply(subscription, (tx) =>
+        worker.call((signal) => handler(decode({ ...received, saga }, subscription, signal, this.problems), tx)),
+      );
     }
   }
 

@@ -122,8 +122,14 @@ export interface SagaCommand {
   readonly id: string;
   readonly name: string;
   readonly phase: "action" | "compensation" | "confirmation";
-  /** What the actions have returned so far, one for each step. The topic's `exact-json` applies to them too. */
+  /** The results of the actions so far, one for each step. The topic's `exact-json` applies to them too. */
   readonly results: readonly unknown[];
+  /**
+   * Sets an action's result, which later steps and the starter get as JSON. Other phases have no result.
+   *
+   * @throws Reject if the result cannot be encoded, or exceeds 1,024 bytes of JSON in ASCII
+   */
+  setResult(result: unknown): void;
 }
 
 /** Applies a message. What it writes and publishes through `tx` takes effect once; anything else can repeat. */
@@ -145,7 +151,7 @@ export interface HandleOptions {
    */
   keyRuns?: boolean;
   /**
-   * Whether the handler answers a saga's commands. An action returns its result, of up to 1 KiB of JSON, or throws
+   * Whether the handler answers a saga's commands. An action may call {@link SagaCommand.setResult}, or throw
    * {@link Decline}. It needs a database. The default is false.
    */
   sagaParticipant?: boolean;
@@ -197,7 +203,7 @@ export interface DeliverOptions extends PublishOptions {
   /** The default is false. */
   lastAttempt?: boolean;
   /** What a participant finds in {@link Message.saga}. The delivery has no barrier and no reply. */
-  saga?: SagaCommand;
+  saga?: Omit<SagaCommand, "setResult">;
 }
 
 /** What takes the broker's place in the mode `test`. */

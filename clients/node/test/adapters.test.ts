@@ -64,7 +64,7 @@ for (const stack of STACKS) {
       const act = async ({ saga }: Message, tx: unknown) => {
         await service.write(tx, `${saga?.id} ${saga?.phase}`);
         if (saga?.id === "b") throw new Decline("geschlossen für immer");
-        return { seat: "ä?$1" };
+        saga?.setResult({ seat: "ä?$1" });
       };
       service.tally.handle(service.topic, act, { sagaParticipant: true });
       const done = { outcome: "done", detail: { seat: "ä?$1" } };

@@ -339,17 +339,37 @@ test("a participant reports the commands that it must give up", async (t) => {
 test("an action whose reply is refused is rolled back, and uses an attempt", async (t) => {
   const service = await Service.start(t);
   const starter = await Starter.start(t, service);
-  const act = async (_: Message, tx: unknown) => void (await service.write(tx, "a"));
+  const act = (_: Message, tx: unknown) => service.write(tx, "a");
   service.tally.handle(service.topic, act, { sagaParticipant: true });
   await starter.send("a", "action", "missing.replies");
   await waitFor("the failure", () => /attempt 1: .*UNKNOWN_TOPIC/.test(service.logs.join()));
   assert.deepEqual(await service.rows(), []);
 });
 
-test("an action that returns too much, such as its driver's result, is rolled back", async (t) => {
+test("what an action returns, such as its driver's rows, is not its result", async (t) => {
+  const service = await Service.start(t);
+  const starter = await Starter.start(t, service);
+  const act = (_: Message, tx: unknown) => service.sql("SELECT REPEAT('a', 2000)", tx);
+  service.tally.handle(service.topic, act, { sagaParticipant: true });
+  assert.deepEqual(await starter.ask("a", "action"), { outcome: "done", detail: null });
+});
+
+test("an action that ends its transaction is reported as failed, since its work may have committed", async (t) => {
+  const service = await Service.start(t);
+  const starter = await Starter.start(t, service);
+  const act = async ({ payload }: Message<string>, tx: unknown) => {
+    await service.sql(payload === "a" ? "ROLLBACK" : "COMMIT", tx);
+    await service.write(tx, payload);
+  };
+  service.tally.handle(service.topic, act, { sagaParticipant: true });
+  assert.equal((await starter.ask("a", "action"))?.outcome, "failed");
+  assert.equal((await starter.ask("b", "action"))?.outcome, "failed");
+});
+
+test("an action whose result is too large is rolled back", async (t) => {
   const service = await Service.start(t, "driver", { mode: "test" });
   // Each of these letters takes six bytes.
-  const act = (_: Message, tx: unknown) => service.write(tx, "a").then(() => "ä".repeat(171));
+  const act = ({ saga }: Message, tx: unknown) => service.write(tx, "a").then(() => saga?.setResult("ä".repeat(171)));
   service.tally.handle(service.topic, act, { sagaParticipant: true });
   const saga = { id: "1", name: "order", phase: "action", results: [] } as const;
   await assert.rejects(service.tally.testing().deliver(service.topic, "a", { saga }), /has 1028 bytes/);

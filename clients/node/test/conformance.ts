@@ -59,7 +59,7 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
 }
 
 async function start(settings: Start): Promise<Service> {
-  const service: Service = await createService(settings, (message, tx) => {
+  const service: Service = await createService(settings, async (message, tx) => {
     const id = `h${++handlerCount}`;
     emit("handling", {
       id,
@@ -70,7 +70,9 @@ async function start(settings: Start): Promise<Service> {
       ...toContent(message, settings.payload),
     });
     // With a time limit, the handler stands for a hung call, which ignores its signal.
-    return runSteps(service, id, tx, settings.handler_timeout_ms ? new AbortController().signal : message.signal);
+    const signal = settings.handler_timeout_ms ? new AbortController().signal : message.signal;
+    const result = await runSteps(service, id, tx, signal);
+    message.saga?.setResult(result);
   });
   await service.tally.start();
   emit("started");

@@ -4,8 +4,8 @@ import { TallyError } from "../errors.js";
 import type { SagaCommand } from "../types.js";
 import { isVerdict } from "./handling.js";
 
-/** Calls the handler, and returns its result. */
-export type Handle<Tx> = (tx: Tx, saga?: SagaCommand) => Promise<unknown>;
+/** Calls the handler. */
+export type Handle<Tx> = (tx: Tx, saga?: SagaCommand) => Promise<void>;
 
 /** `failed` uses an attempt unless its error is a Postpone, and `outage` does not. */
 export type Outcome = { kind: "applied" | "duplicate" } | { kind: "failed" | "outage"; error: unknown };

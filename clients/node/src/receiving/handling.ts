@@ -13,6 +13,9 @@ const ENDED =
   "with or without the inbox row, so check that work before a redrive.";
 const ABORTED = "The handler has caught an SQL error that aborted its transaction. Run the statement in a savepoint.";
 
+/** The handler has ended its transaction, so a part of its work may have committed. */
+export class TransactionEnded extends Reject {}
+
 /** Why a handler's transaction must not commit. */
 export interface Failure {
   readonly error: unknown;
@@ -59,7 +62,7 @@ export async function runHandler(
   const failure = isTimedOut || isVerdict(thrown?.error) ? thrown : (run.failure ?? thrown);
   // A retry would repeat whatever has committed. MySQL itself ends a transaction at a deadlock, and keeps nothing of it.
   if (state === "ended" && !isConflict(thrown?.error)) {
-    return { error: new Reject(ENDED, { cause: failure?.error }), isConnectionLost: false };
+    return { error: new TransactionEnded(ENDED, { cause: failure?.error }), isConnectionLost: false };
   }
   if (failure) return { error: failure.error, isConnectionLost: state === "lost" && !isTimedOut };
   if (state === "aborted") return { error: new Error(ABORTED), isConnectionLost: false };

@@ -32,8 +32,8 @@ export interface Interceptor {
 /** What an interceptor has decided in one transaction. */
 export interface Entry {
   readonly runsHandler: boolean;
-  /** Takes the handler's result, and returns a reply to publish. */
-  leave(result: unknown): Promise<Outgoing>;
+  /** Follows the handler, and returns a reply to publish. */
+  leave(): Promise<Outgoing>;
 }
 
 /** Runs a handler in the inbox's transaction, so that its work takes effect once. */
@@ -133,15 +133,12 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     db: Session,
     entry?: Entry,
   ): Promise<Failure | undefined> {
-    let result: unknown;
     if (!entry || entry.runsHandler) {
-      const failure = await runHandler(db, this.publisher, this.#interrupter, message.cause, async () => {
-        result = await handle(tx);
-      });
+      const failure = await runHandler(db, this.publisher, this.#interrupter, message.cause, () => handle(tx));
       if (failure) return failure;
     }
     await this.#inbox.confirm(db, message);
-    const reply = await entry?.leave(result);
+    const reply = await entry?.leave();
     // Outside `runHandler` the reply gets no derived id, so the starter's inbox does not skip the answer to a repeat.
     if (reply) await this.publisher.publish(tx, () => [reply]);
     return undefined;

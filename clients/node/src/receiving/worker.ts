@@ -39,15 +39,15 @@ export class Worker {
    *
    * @throws HandlerTimeout, or what the handler throws
    */
-  async call(handle: (signal: AbortSignal) => unknown): Promise<unknown> {
+  async call(handle: (signal: AbortSignal) => unknown): Promise<void> {
     const own = new AbortController();
     setMaxListeners(0, own.signal); // A handler may pass it to many calls at once.
     const cancel = () => own.abort(this.cancelled.reason);
     this.cancelled.addEventListener("abort", cancel);
     if (this.cancelled.aborted) cancel();
     try {
-      if (this.timeoutMs === undefined) return await handle(own.signal);
-      return await this.#callWithin(this.timeoutMs, async () => handle(own.signal));
+      if (this.timeoutMs === undefined) await handle(own.signal);
+      else await this.#callWithin(this.timeoutMs, async () => handle(own.signal));
     } catch (error) {
       if (error instanceof HandlerTimeout) own.abort(error);
       throw error;
@@ -56,14 +56,13 @@ export class Worker {
     }
   }
 
-  async #callWithin(timeoutMs: number, handle: () => Promise<unknown>): Promise<unknown> {
+  async #callWithin(timeoutMs: number, handle: () => Promise<unknown>): Promise<void> {
     const deadline = now() + timeoutMs;
-    const call = handle().then((result) => ({ result }));
-    const returned = await within(deadline - now(), call, this.cancelled);
-    if (!returned) void this.#abandon(call);
+    const call = handle().then(() => true);
+    const hasReturned = await within(deadline - now(), call, this.cancelled);
+    if (!hasReturned) void this.#abandon(call);
     // A handler that blocks the event loop returns before the timer can fire.
-    if (!returned || now() > deadline) throw new HandlerTimeout(timeoutMs);
-    return returned.result;
+    if (!hasReturned || now() > deadline) throw new HandlerTimeout(timeoutMs);
   }
 
   async #abandon(call: Promise<unknown>): Promise<void> {

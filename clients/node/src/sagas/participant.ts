@@ -4,7 +4,7 @@ import { describe, type Problems } from "../common/problems.js";
 import type { Subscription } from "../common/settings.js";
 import { Decline, Reject } from "../errors.js";
 import type { Applier, Handle, Outcome } from "../receiving/applier.js";
-import { isFinalFailure } from "../receiving/handling.js";
+import { isFinalFailure, TransactionEnded } from "../receiving/handling.js";
 import { StaleDelivery } from "../receiving/inbox.js";
 import type { InboxApplier } from "../receiving/inbox-applier.js";
 import { Barriers } from "../tables/barriers.js";
@@ -40,7 +40,7 @@ export class Participant<Tx> implements Applier<Tx> {
     if (!command) return { kind: "failed", error: new Reject(MALFORMED) };
     const run = (declineReason?: string) => {
       const step = new Step(this.#barriers, command, declineReason);
-      return this.inbox.apply(message, (tx) => handle(tx, structuredClone(command.saga)), abandoned, step);
+      return this.inbox.apply(message, (tx) => handle(tx, step.forHandler()), abandoned, step);
     };
     // Only an action can be declined. A compensation or a confirmation must stay able to run.
     const isAction = command.saga.phase === "action";
@@ -53,7 +53,8 @@ export class Participant<Tx> implements Applier<Tx> {
 
     const { error } = outcome;
     const reason = encodeReason(error);
-    const recorded = isAction ? await run(reason) : outcome;
+    // A decline tells the saga that nothing has committed.
+    const recorded = isAction && !(error instanceof TransactionEnded) ? await run(reason) : outcome;
     if ("error" in recorded) {
       // In these cases a later delivery answers.
       if (recorded.kind === "outage" || recorded.error instanceof StaleDelivery) return recorded;

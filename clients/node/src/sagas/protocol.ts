@@ -16,7 +16,7 @@ const RESULT_BYTES_MAX = 1_024;
 const REASON_LENGTH_MAX = 500;
 
 export interface Command {
-  readonly saga: SagaCommand;
+  readonly saga: Omit<SagaCommand, "setResult">;
   /** The key of the barrier, which all phases of a step share. It begins with the time of the saga's start. */
   readonly step: string;
   readonly replyTo: string;
@@ -51,8 +51,23 @@ export function encodeReply({ step, saga, replyTo, traceHeaders }: Command, outc
   return encode(replyTo, Buffer.from(body), { key: step.slice(12, 44), headers }, FORMATS.json);
 }
 
-/** Returns JSON, or an empty text for no result. Throws Reject, because another attempt would return the same. */
-export function encodeResult(result: unknown): string {
+/**
+ * Returns a handler's own copy of a command. The result is set explicitly, because a handler such as
+ * `(message, tx) => tx.query(...)` returns its driver's object, which must not reach other services.
+ *
+ * @param keep - takes an action's result as JSON
+ */
+export function commandForHandler(saga: Command["saga"], keep?: (json: string) => void): SagaCommand {
+  const setResult = (result: unknown) => {
+    if (saga.phase !== "action") return;
+    const json = encodeResult(result);
+    keep?.(json);
+  };
+  return { ...saga, results: structuredClone(saga.results), setResult };
+}
+
+/** Returns JSON, or an empty text for no result. Throws Reject, because another attempt would give the same. */
+function encodeResult(result: unknown): string {
   if (result === undefined || result === null) return "";
   let json: string;
   try {
@@ -61,10 +76,7 @@ export function encodeResult(result: unknown): string {
     throw new Reject(`The handler's result cannot be sent to its saga. ${describe(cause)}`, { cause });
   }
   if (json.length <= RESULT_BYTES_MAX) return json;
-  throw new Reject(
-    `The handler's result has ${json.length} bytes of JSON; at most ${RESULT_BYTES_MAX} are allowed. ` +
-      "What an action returns is sent to its saga, so await a query instead of returning it.",
-  );
+  throw new Reject(`The handler's result has ${json.length} bytes of JSON; at most ${RESULT_BYTES_MAX} are allowed.`);
 }
 
 export function encodeReason(error: unknown): string {

@@ -4,7 +4,8 @@ import type { Entry, Interceptor } from "../receiving/inbox-applier.js";
 import type { Barrier, Barriers } from "../tables/barriers.js";
 import type { Transactions } from "../tables/database.js";
 import type { Session } from "../tables/sql.js";
-import { type Command, encodeReply, encodeResult } from "./protocol.js";
+import type { SagaCommand } from "../types.js";
+import { type Command, commandForHandler, encodeReply } from "./protocol.js";
 
 /** The state that each phase's handler leaves. */
 const TARGETS = { action: "done", compensation: "compensated", confirmation: "confirmed" } as const;
@@ -15,6 +16,8 @@ const TARGETS = { action: "done", compensation: "compensated", confirmation: "co
  */
 export class Step implements Interceptor {
   #earlierWatermark = "";
+  /** The action's result in the current transaction, as JSON. */
+  #result = "";
 
   /** @param declineReason - as JSON. With it, an action is recorded as declined, and does not run. */
   constructor(
@@ -32,12 +35,13 @@ export class Step implements Interceptor {
   }
 
   async enter(db: Session): Promise<Entry> {
+    this.#result = "";
     const { barriers, command, declineReason } = this;
     const { step, saga } = command;
     const target = { state: declineReason ? "declined" : TARGETS[saga.phase], detail: declineReason };
     if (saga.phase !== "confirmation" && (await barriers.insert(db, step, target))) {
       this.#refuseIfPruned(db.isPostgres ? await barriers.watermark(db) : this.#earlierWatermark);
-      return { runsHandler: target.state === "done", leave: (result) => this.#leaveNew(db, target, result) };
+      return { runsHandler: target.state === "done", leave: () => this.#leaveNew(db, target) };
     }
     const found = await barriers.lock(db, step);
     if (!found) throw new Reject("This database has no record of the step's action.");
@@ -47,9 +51,16 @@ export class Step implements Interceptor {
     return { runsHandler, leave: async () => encodeReply(command, state, detail) };
   }
 
-  async #leaveNew(db: Session, { state, detail }: Barrier, result: unknown): Promise<Outgoing> {
+  /** Returns what the handler finds in `message.saga`. */
+  forHandler(): SagaCommand {
+    return commandForHandler(this.command.saga, (json) => {
+      this.#result = json;
+    });
+  }
+
+  async #leaveNew(db: Session, { state, detail }: Barrier): Promise<Outgoing> {
     if (!db.isPostgres) this.#refuseIfPruned(await this.barriers.watermark(db));
-    const json = encodeResult(result);
+    const json = this.#result;
     // The reply to a repeat needs it.
     if (json) await this.barriers.setDetail(db, this.command.step, json);
     return encodeReply(this.command, state, json || detail);

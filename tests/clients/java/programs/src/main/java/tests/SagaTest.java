@@ -26,6 +26,7 @@ import tallymq.DeclineException;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
 import tallymq.Message;
+import tallymq.RejectException;
 import tallymq.Subscription;
 import tallymq.TallyClient;
 import tallymq.spring.TallyListener;
@@ -42,6 +43,8 @@ class SagaTest {
 
     static class NoFunds extends RuntimeException {}
 
+    static class Overtaken extends RuntimeException {}
+
     static class Shop {
         @PersistenceContext
         EntityManager entities;
@@ -50,12 +53,19 @@ class SagaTest {
         @TallyListener(topic = "${topic}", sagaParticipant = true)
         public void act(String how, Delivery delivery) {
             CALLS.add(how);
+            if (how.equals("overtaken") && delivery.attempt() == 1) {
+                throw new Overtaken();
+            }
             var note = new Note();
             note.label = how;
             entities.persist(note);
             switch (how) {
                 case "decline" -> throw new DeclineException("closed");
                 case "poor" -> throw new NoFunds();
+                case "commit" -> {
+                    app.db.execute("COMMIT");
+                    throw new IllegalStateException();
+                }
                 default -> delivery.saga().setResult(List.of("李"));
             }
         }
@@ -74,6 +84,9 @@ class SagaTest {
                 invocation.proceed();
             } catch (NoFunds refusal) {
                 throw new DeclineException("no funds");
+            } catch (Overtaken late) {
+                app.db.update("UPDATE tallymq_turn SET token = token + 1 WHERE consumer_group = ?", app.name);
+                throw new RejectException("too late");
             }
         });
         app.start(Shop.class);
@@ -106,6 +119,17 @@ class SagaTest {
         assertThat(ask("action", how)).isEqualTo("declined \"" + reason + "\"");
         assertThat(ask("compensation", "undo")).startsWith("declined");
         assertThat(notes()).isEmpty();
+    }
+
+    @Test
+    void anActionThatHasCommittedAPartIsReportedAsFailed() throws Exception {
+        assertThat(ask("action", "commit")).startsWith("failed");
+    }
+
+    @AnyPlatform
+    @Test
+    void aStaleDeliveryLeavesTheAnswerToALaterOne() throws Exception {
+        assertThat(ask("action", "overtaken")).startsWith("done");
     }
 
     @Test

@@ -94,7 +94,7 @@ final class Applier {
             listener.transactions()
                     .run(call.trace, transaction -> run(attempt, transaction, call, around, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
-                return new Outcome.Failed(new RejectException(ENDED_UNSEEN));
+                return new Outcome.Failed(new TransactionEndedException(ENDED_UNSEEN));
             }
             return new Outcome.Applied();
         } catch (Throwable error) {
@@ -191,14 +191,14 @@ final class Applier {
                 // After a whole commit, the next delivery is a duplicate. That would hide an early commit.
                 return attempt.stage == Attempt.Stage.COMMITTING
                         ? new Outcome.Outage(error)
-                        : new Outcome.Failed(new RejectException(PARTLY_APPLIED, error));
+                        : new Outcome.Failed(new TransactionEndedException(PARTLY_APPLIED, error));
             }
         } catch (TallyException databaseIsDown) {
             attempt.hasLostConnection = true;
         }
         if (attempt.connection != null && attempt.connection.hasEndedUnseen()) {
             if (!attempt.connection.isEndExplainedBy(error)) {
-                return new Outcome.Failed(new RejectException(ENDED_UNSEEN, error));
+                return new Outcome.Failed(new TransactionEndedException(ENDED_UNSEEN, error));
             }
             Problems.LOG.log(Level.WARNING, AFTER_DEADLOCK, message.id());
         }

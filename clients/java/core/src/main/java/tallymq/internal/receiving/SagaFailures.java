@@ -62,8 +62,13 @@ final class SagaFailures {
             return outcome;
         }
         String reason = reasonOf(last.error());
-        Outcome recording = isAction ? attempt.apply(call.declining(reason)) : outcome;
-        if (recording instanceof Outcome.Failed) {
+        // A decline tells the saga that nothing has committed.
+        boolean mayDecline = isAction && !(last.error() instanceof TransactionEndedException);
+        Outcome recording = mayDecline ? attempt.apply(call.declining(reason)) : outcome;
+        if (recording instanceof Outcome.Failed unrecorded) {
+            if (unrecorded.error() instanceof StaleDeliveryException) {
+                return recording; // The later delivery answers.
+            }
             reportFailure(call.message, command, reason);
         }
         return recording instanceof Outcome.Outage ? recording : outcome;
