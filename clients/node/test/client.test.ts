@@ -366,6 +366,15 @@ test("an action that ends its transaction is reported as failed, since its work 
   assert.equal((await starter.ask("b", "action"))?.outcome, "failed");
 });
 
+test("a returned Decline or Postpone counts as thrown", async (t) => {
+  const service = await Service.start(t, "driver", { mode: "test" });
+  for (const verdict of [new Decline("closed"), new Postpone(1_000)]) {
+    service.tally.handle(verdict.name, (_, tx) => service.write(tx, "a").then(() => verdict));
+    await assert.rejects(service.tally.testing().deliver(verdict.name, "a"), verdict);
+  }
+  assert.deepEqual(await service.rows(), []);
+});
+
 test("an action whose result is too large is rolled back", async (t) => {
   const service = await Service.start(t, "driver", { mode: "test" });
   // Each of these letters takes six bytes.
