@@ -40,7 +40,7 @@ def main() -> None:
     given = parse_options(__doc__, warm_up_s=10)
     with ExitStack() as stack:
         cluster = stack.enter_context(Cluster.create(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
-        bench = Bench(stack, cluster, [TOPIC])
+        bench = Bench(stack, cluster, [TOPIC], spread=given.spread)
         clients = {"Python": bench.python(), "Node.js": start_package(bench, cluster.addresses)}
         for client in clients.values():
             bench.run(client, given.warm_up)

@@ -23,14 +23,14 @@ LOAD = Path(__file__).parent / "src/main/java/bank/Load.java"
 class Examples:
     """Starts the servers, with the remoting protocol, and the two examples in Java."""
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, *, spread: bool) -> None:
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         self._cluster = stack.enter_context(Cluster.create(self._folder))
         self._remoting = [f"127.0.0.1:{free_port()}" for _ in self._cluster.nodes]
         for node, address in zip(self._cluster.nodes, self._remoting, strict=True):
             file = node.folder / "node.toml"
             file.write_text(f'listen_rocketmq_remoting = "{address}"\n{file.read_text()}')
-        self.bench = Bench(stack, self._cluster, ("java", "transfers"))
+        self.bench = Bench(stack, self._cluster, ("java", "transfers"), spread=spread)
 
     def library(self) -> Client:
         both = [f"--tallymq.nodes={self._cluster.addresses}", "--bank.topic=java", "--tallymq.topics[0].name=java"]
@@ -67,7 +67,7 @@ class Examples:
 def main() -> None:
     given = parse_options(__doc__, warm_up_s=45)
     with ExitStack() as stack:
-        examples = Examples(stack)
+        examples = Examples(stack, spread=given.spread)
         bench = examples.bench
         clients = {
             "Python": bench.python(),

@@ -35,7 +35,7 @@ class Client:
 class Bench:
     """Starts the servers and the clients, and measures runs."""
 
-    def __init__(self, stack: ExitStack, cluster: Cluster, topics: Sequence[str]) -> None:
+    def __init__(self, stack: ExitStack, cluster: Cluster, topics: Sequence[str], *, spread: bool = False) -> None:
         self._stack = stack
         self._cluster = cluster
         self.postgres = stack.enter_context(Postgres())
@@ -43,7 +43,7 @@ class Bench:
             node.spreads_queues = False
         cluster.start()
         for topic in ("python", *topics):
-            cluster.create_topic(topic, spread=False)
+            cluster.create_topic(topic, spread=spread)
         banks = Banks(self.postgres)
         banks.reset()
         self.job = Job(banks.source, banks.target, banks.pid, Shape(), 0, 0, url=cluster.url, topic="python")
@@ -87,6 +87,7 @@ def parse_options(description: str, warm_up_s: float) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=7.0, help="how long each run sends (7)")
     parser.add_argument("--warm-up", type=float, default=warm_up_s, help="how long each client warms up (%(default)s)")
     parser.add_argument("--rounds", type=int, default=3, help="the medians of so many rounds are reported (3)")
+    parser.add_argument("--spread", action="store_true", help="put each topic on four shards instead of one")
     return parser.parse_args()
 
 

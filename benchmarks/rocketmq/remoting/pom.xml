@@ -16,6 +16,11 @@
       <artifactId>rocketmq-client</artifactId>
       <version>5.5.1</version>
     </dependency>
+    <dependency>
+      <groupId>org.postgresql</groupId>
+      <artifactId>postgresql</artifactId>
+      <version>42.7.14</version>
+    </dependency>
   </dependencies>
 
   <build>

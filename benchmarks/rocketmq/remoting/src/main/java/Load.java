@@ -7,6 +7,7 @@ import org.apache.rocketmq.client.consumer.DefaultMQPushConsumer;
 import org.apache.rocketmq.client.consumer.listener.ConsumeConcurrentlyStatus;
 import org.apache.rocketmq.client.consumer.listener.MessageListenerConcurrently;
 import org.apache.rocketmq.client.exception.MQClientException;
+import org.apache.rocketmq.client.producer.DefaultMQProducer;
 import org.apache.rocketmq.client.producer.LocalTransactionState;
 import org.apache.rocketmq.client.producer.TransactionListener;
 import org.apache.rocketmq.client.producer.TransactionMQProducer;
@@ -103,7 +104,7 @@ public final class Load {
   }
 
   /** RocketMQ's name server learns of a new topic a moment after it is created. */
-  private static List<MessageQueue> queues(TransactionMQProducer producer, String topic) throws Exception {
+  static List<MessageQueue> queues(DefaultMQProducer producer, String topic) throws Exception {
     for (int attempt = 1; ; attempt++, Thread.sleep(1_000)) {
       try {
         return producer.fetchPublishMessageQueues(topic);
