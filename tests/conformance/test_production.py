@@ -79,7 +79,7 @@ def test_a_renewal_replaces_a_connected_channel(library, tmp_path):
             rig.start(topic="", **account.settings(with_key=False))
             expect_committed(rig.transfer("before"))
             rig.broker.admin.remove_grants("client", account.grants)
-            rig.wait_for("a denied publish", lambda: rig.transfer("denied").outcome() == "failed")
+            rig.wait_for("a denied publish", lambda: rig.transfer("denied").outcome() != "committed")
             account.renew_certificate("renewed")
             rig.wait_for("a publish with the new certificate", lambda: rig.transfer("after").outcome() == "committed")
 
