@@ -11,7 +11,7 @@ from tests.support.nodes import CALL_S, Cluster
 from tests.support.upgrades import CURRENT, SETTINGS, restart, spread_leaders
 from tests.support.waiting import wait_for
 
-pytestmark = [pytest.mark.soak, pytest.mark.needs_release]
+pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
 HOUR_MS = 3_600_000
 KEYS = 12
@@ -36,7 +36,10 @@ def postpone(stub, message):
     return stub.Release(pb.ReleaseLeaseRequest(receipts=[message.receipt], delay_ms=HOUR_MS), timeout=CALL_S)
 
 
-@pytest.mark.parametrize("old_number", [0, 1], ids=["old metadata leader", "new metadata leader"])
+@pytest.mark.parametrize(
+    "old_number",
+    [pytest.param(0, id="old metadata leader"), pytest.param(1, id="new metadata leader", marks=pytest.mark.soak)],
+)
 def test_they_are_refused_or_ignored_during_an_upgrade_and_work_after_it(tmp_path, old_number):
     with Cluster.create(tmp_path, 3, SETTINGS) as cluster:
         old = cluster.nodes[old_number]

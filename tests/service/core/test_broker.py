@@ -118,6 +118,7 @@ CALLS = {
     "lease_dead_letters": (Action.CONSUME, Resource("topic", "?"), ["readers", 1, 1, 1_000], {}),
     "settle_dead_letter": (Action.CONSUME, TOPIC, ["readers", RANGES[0], 0], {}),
     "release": (Action.CONSUME, TOPIC, ["readers", RANGES], {}),
+    "postpone": (Action.CONSUME, TOPIC, ["readers", RANGES], {"delay_ms": 1}),
 }
 
 
