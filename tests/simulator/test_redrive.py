@@ -35,5 +35,5 @@ def test_a_message_that_is_requeued_twice_is_noticed(monkeypatch):
 
 def test_a_redrive_that_reaches_another_group_is_noticed(monkeypatch):
     window = skipping.Window
-    monkeypatch.setattr(skipping, "Window", lambda start, size, _: window(start, size, 0))
+    monkeypatch.setattr(skipping, "Window", lambda start, size, skipped: window(start, size, 0))
     assert run_with(1, SHAPE, []).violation.startswith("redrive: bystander got")
