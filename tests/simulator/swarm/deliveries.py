@@ -184,16 +184,18 @@ class Deliveries:
                 raise Violation(f"retention: {place} had not finished all below {first_offset}")
         self.queues[topic_id, number].first_offset = first_offset
 
-    def purged(self, command: c.PurgeQueue, result: Purged) -> None:
+    def purged(self, command: c.PurgeQueue, result: Purged, places: Sequence[Place]) -> None:
         """Check and note a purge. A command removes messages only once every group has moved past them."""
         queue = self.queues[command.topic_id, command.queue]
         end = max(min(command.end_offset, len(queue.messages)), queue.first_offset)
         queue.first_offset += result.removed
         if queue.first_offset > end or (result.complete and queue.first_offset < end):
             raise Violation(f"purge: {command} has left the queue at offset {queue.first_offset}")
-        for place, position in self.positions.items():
+        # `positions` lacks a group that has joined the queue but has not leased yet.
+        for place in {*self.positions, *places}:
             if place[2:] != (command.topic_id, command.queue):
                 continue
+            position = self.positions[place]
             position.purge_end = max(position.purge_end, end)
             if result.removed or result.complete:
                 position.start = max(position.start, end)
