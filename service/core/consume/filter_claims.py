@@ -67,6 +67,8 @@ class FilterClaims:
         async with self.changing(group, topic, wanted):
             if not is_same(wanted, self._current((group, topic))):
                 await require_version(cluster, metadata)
+                # The topic may have been deleted while this call waited, and then needs no group.
+                cluster.topic(topic)
                 await ensure_in_metadata(cluster, group)
                 await cluster.require(metadata, filter_update(group, topic, wanted))
                 log.info(
