@@ -107,6 +107,19 @@ async def test_a_poller_keeps_its_filter_between_polls_and_loses_it_later(node, 
     assert numbers(await receive_all(node.simple, 1, tags="b")) == [1]
 
 
+async def test_a_filter_whose_topic_is_deleted_during_its_claim_creates_no_group(node, monkeypatch):
+    require_version = filter_claims.require_version
+
+    async def delete_topic_meanwhile(*arguments):
+        await node.admin.DeleteTopic(admin_pb2.DeleteTopicRequest(name="orders"), timeout=SECONDS)
+        await require_version(*arguments)
+
+    monkeypatch.setattr(filter_claims, "require_version", delete_topic_meanwhile)
+    assert await failure(receive(node.simple, tags="a")) == "UNKNOWN_TOPIC"
+    listed = await node.admin.ListGroups(admin_pb2.ListGroupsRequest(), timeout=SECONDS)
+    assert not listed.groups
+
+
 async def test_a_broadcast_read_waits_pages_by_count_and_size_and_stores_nothing(node):
     await publish(node, "a")
     reply = await read(node)
