@@ -84,7 +84,7 @@ class UnitOfWork:
     guard: Guard | None = None
     """The guard of the transaction. None if an ORM has begun the transaction and will commit it."""
     claim: Claim = field(default_factory=partial(Claim, is_brief=True))
-    """Keeps checks from deciding the half messages. Whoever calls `store` must release it after any exception."""
+    """Keeps checks from deciding the half messages. The caller of `store` must release it after any exception."""
     xact_header: str = ""
     """With `by_status`, the header that identifies the PostgreSQL transaction: see `status.current`."""
     is_of_handler: bool = False
