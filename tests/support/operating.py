@@ -34,7 +34,10 @@ class Joining(NamedTuple):
         program, *words = shlex.split(self.command)
         told = words.index("--token") + 2
         listens = ["--listen", "ADDRESS:7070", "--listen-peers", "ADDRESS:7071"]
-        assert (program, words[told - 1], words[told:]) == ("tallymqd", "-", listens)
+        assert program == "tallymqd", self.command
+        assert words[told - 1] == "-", self.command
+        # Outside loopback, the command goes on with the other listeners that the peers have.
+        assert words[told : told + len(listens)] == listens, self.command
         return words[:told]
 
 
