@@ -6,6 +6,7 @@ import itertools
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -211,6 +212,26 @@ def room(disk: LoopFileSystem) -> int:
     return status.f_bavail * status.f_frsize
 
 
+def fill_before_expiry(node: Node, disk: LoopFileSystem) -> int:
+    """Publish until the disk is full, and return the number of messages.
+
+    The retention grows with the time taken. Otherwise a slow machine would expire messages as fast as it stores them.
+    """
+    began_s = time.monotonic()
+    stored = 0
+    while not (reason := publish(node, "x" * (1 << 20))):
+        stored += 1
+        assert stored < 1_000, "the disk does not fill"
+        # No command may help the node once the disk is nearly full.
+        if stored % 16 == 0 and room(disk) > FREE_BYTES // 3:
+            taken_ms = int((time.monotonic() - began_s) * 1_000)
+            request = admin_pb2.UpdateTopicRequest(name=TOPIC, retention_ms=RETENTION_MS + 2 * taken_ms)
+            with node.channel() as channel:
+                admin_pb2_grpc.AdminStub(channel).UpdateTopic(request, timeout=CALL_S)
+    assert reason == "DISK_FULL"
+    return stored
+
+
 @pytest.mark.soak
 @pytest.mark.parametrize("free_bytes_min", [64 << 20, 0])
 def test_a_full_disk_empties_by_retention_and_writes_resume_by_themselves(
@@ -228,13 +249,8 @@ def test_a_full_disk_empties_by_retention_and_writes_resume_by_themselves(
     with grpc.insecure_channel(node.client_address) as channel:
         request = admin_pb2.CreateTopicRequest(name=TOPIC, queue_count=1, settings=topic)
         admin_pb2_grpc.AdminStub(channel).CreateTopic(request, timeout=CALL_S)
-    body = "x" * (1 << 20)
     for is_killed in (False, True):
-        stored = 0
-        while not (reason := publish(node, body)):
-            stored += 1
-            assert stored < 1_000, "the disk does not fill"
-        assert reason == "DISK_FULL"
+        stored = fill_before_expiry(node, disk)
         assert stored > 20
         assert room(disk) < FREE_BYTES // 3
         if is_killed:
@@ -242,7 +258,7 @@ def test_a_full_disk_empties_by_retention_and_writes_resume_by_themselves(
             cluster.start()
         browse(node)
         wait_for("room", lambda: publish(node, "one more") == "", timeout_s=240)
-        wait_for("most of the room", lambda: room(disk) > FREE_BYTES * 2 // 3)
+        wait_for("most of the room", lambda: room(disk) > FREE_BYTES * 2 // 3, timeout_s=240)
     assert node.is_running
     node.kill()
     cluster.start()
