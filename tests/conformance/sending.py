@@ -28,8 +28,8 @@ def a_check_on_a_copy_rolls_nothing_back(rig: Rig) -> None:
     rig.commit_unawares(rig.program.begin, "committed")
     rig.program.kill()
     with Database(rig.database.dialect, rig.database.server, f"{rig.database.name}_copy") as copy:
-        checks = count_checks(rig)
         rig.start(copy, topic="")
+        checks = count_checks(rig)
         rig.wait_for("two checks on the copy", lambda: is_checked_twice_since(rig, checks))
         rig.stop()
     rig.start(topic="")
@@ -48,8 +48,8 @@ def a_sender_dies_at_each_step(rig: Rig) -> None:
     rig.broker_link.heal()
 
     # The dead sender's last requests, one of them a COMMIT, reach the database only after its successor's checks.
-    checks = count_checks(rig)
     rig.start(topic="")
+    checks = count_checks(rig)
     lock_waits = rig.database.dialect.lock_waits
     rig.wait_for("the checks", lambda: rig.database.run(lock_waits) or is_checked_twice_since(rig, checks))
     rig.database_link.heal()
@@ -61,6 +61,7 @@ def a_sender_dies_at_each_step(rig: Rig) -> None:
 
 
 def count_checks(rig: Rig) -> dict[str, int]:
+    """Count each transaction's checks. Start the client first: the count also grows while none is running."""
     return {each.transaction_id: each.checks for each in rig.broker.transactions("in_doubt")}
 
 
