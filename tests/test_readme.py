@@ -91,6 +91,12 @@ def test_the_curl_lines_create_a_topic_and_publish(cluster, tmp_path):
         assert [each["json"] for each in json.load(reply)["messages"]] == [{"a": 1}]
 
 
+def test_no_example_consumes_the_messages_that_the_tutorial_leaves_on_its_node():
+    (topic,) = set(re.findall(r'declare_topic\("(\w+)"', (ROOT / "docs" / "tutorial.md").read_text("utf-8")))
+    later = [*ROOT.glob("docs/guides/*.md"), *ROOT.glob("examples/**/*.py")]
+    assert [path.name for path in later if topic in path.read_text("utf-8")] == []
+
+
 @pytest.mark.long
 def test_the_tutorial_runs_as_pasted(cluster, tmp_path):
     terminal = Terminal("docs/tutorial.md", cluster, tmp_path)
@@ -104,6 +110,6 @@ def test_the_tutorial_runs_as_pasted(cluster, tmp_path):
         wait_for("three more credits", lambda: balance(tmp_path / "b.db") >= 1400)
     # The 100 for the missing account wait in their dead letter.
     assert (balance(tmp_path / "a.db"), balance(tmp_path / "b.db")) == (500, 1400)
-    assert "transfers" in terminal.run(crash)
+    assert "payouts" in terminal.run(crash)
     with terminal.running("python bank_a.py wait"):
-        wait_for("the rollback", lambda: "transfers" not in terminal.run(crash.splitlines()[-1]))
+        wait_for("the rollback", lambda: "payouts" not in terminal.run(crash.splitlines()[-1]))
