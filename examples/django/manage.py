@@ -1,4 +1,4 @@
-"""`python manage.py migrate`, then `tallymq_worker` in one terminal and `transfer 100` in another."""
+"""Run `migrate` and `loaddata accounts`, then `tallymq_worker` in one terminal and `transfer 100` in another."""
 
 import os
 import sys

@@ -3,7 +3,7 @@
 import asyncio
 import sys
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
 
@@ -14,6 +14,8 @@ async def transfer(tally: AsyncTally, pool: Any, amount: int) -> None:
     async with pool.acquire() as connection, tally.transaction(connection) as tx:
         async with connection.cursor() as cursor:
             await cursor.execute("UPDATE account SET balance = balance - %s WHERE id = 'lilei'", (amount,))
+            if cursor.rowcount == 0 and amount != 0:  # MySQL counts only the rows that changed.
+                raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 
@@ -21,15 +23,16 @@ async def credit(message: Message, db: Any) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
     async with db.cursor() as cursor:
         await cursor.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
-        if cursor.rowcount == 0 and amount != 0:  # MySQL counts only the rows that changed.
+        if cursor.rowcount == 0 and amount != 0:
             raise Reject("no such account")
 
 
 async def main(url: str, database: str) -> None:
     done = asyncio.Event()
     parts = urlsplit(database)
-    place = {"host": parts.hostname, "port": parts.port or 3306, "user": parts.username}
-    async with aiomysql.create_pool(db=parts.path.removeprefix("/"), **place) as pool:
+    place = {"host": parts.hostname, "port": parts.port or 3306}
+    login = {"user": unquote(parts.username or ""), "password": unquote(parts.password or "")}
+    async with aiomysql.create_pool(db=parts.path.removeprefix("/"), **place, **login) as pool:
         async with AsyncTally(url, service="bank", database=pool, guard="connection") as tally:
             await tally.migrate()
             tally.declare_topic("transfers", order="key")

@@ -11,7 +11,9 @@ from tallymq import AsyncTally, Message, Reject, Retry
 
 async def transfer(tally: AsyncTally, pool: Any, amount: int) -> None:
     async with pool.acquire() as connection, tally.transaction(connection) as tx:
-        await connection.execute("UPDATE account SET balance = balance - $1 WHERE id = 'lilei'", amount)
+        status = await connection.execute("UPDATE account SET balance = balance - $1 WHERE id = 'lilei'", amount)
+        if status == "UPDATE 0":
+            raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

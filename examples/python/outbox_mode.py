@@ -28,7 +28,9 @@ def main(url: str, database: str) -> None:
         with contextlib.closing(sqlite3.connect(database.removeprefix("sqlite:///"), timeout=30)) as connection:
             for _ in range(10):
                 with tally.transaction(connection) as tx:
-                    connection.execute("UPDATE account SET balance = balance - 10 WHERE id = 'lilei'")
+                    cursor = connection.execute("UPDATE account SET balance = balance - 10 WHERE id = 'lilei'")
+                    if cursor.rowcount == 0:
+                        raise LookupError("no such account")
                     tx.publish("transfers", 10, key="hanmeimei")
         done.wait(60)
 

@@ -14,7 +14,9 @@ Connection = psycopg.AsyncConnection[Any]
 
 async def transfer(tally: AsyncTally, pool: AsyncConnectionPool[Connection], amount: int) -> None:
     async with pool.connection() as connection, tally.transaction(connection) as tx:
-        await connection.execute("UPDATE account SET balance = balance - %s WHERE id = 'lilei'", (amount,))
+        cursor = await connection.execute("UPDATE account SET balance = balance - %s WHERE id = 'lilei'", (amount,))
+        if cursor.rowcount == 0:
+            raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

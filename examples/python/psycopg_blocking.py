@@ -13,7 +13,9 @@ Connection = psycopg.Connection[Any]
 
 def transfer(tally: Tally, connection: Connection, amount: int) -> None:
     with tally.transaction(connection) as tx:
-        connection.execute("UPDATE account SET balance = balance - %s WHERE id = 'lilei'", (amount,))
+        cursor = connection.execute("UPDATE account SET balance = balance - %s WHERE id = 'lilei'", (amount,))
+        if cursor.rowcount == 0:
+            raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

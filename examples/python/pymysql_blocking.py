@@ -3,7 +3,7 @@
 import sys
 import threading
 from typing import Any, TypeAlias
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
 import pymysql
 
@@ -16,6 +16,8 @@ def transfer(tally: Tally, connection: Connection, amount: int) -> None:
     with tally.transaction(connection) as tx:
         with connection.cursor() as cursor:
             cursor.execute("UPDATE account SET balance = balance - %s WHERE id = 'lilei'", (amount,))
+            if cursor.rowcount == 0 and amount != 0:  # MySQL counts only the rows that changed.
+                raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 
@@ -23,14 +25,18 @@ def credit(message: Message, db: Connection) -> None:
     to, amount = message.json()["to"], message.json()["amount"]
     with db.cursor() as cursor:
         cursor.execute("UPDATE account SET balance = balance + %s WHERE id = %s", (amount, to))
-        if cursor.rowcount == 0 and amount != 0:  # MySQL counts only the rows that changed.
+        if cursor.rowcount == 0 and amount != 0:
             raise Reject("no such account")
 
 
 def connect(database: str) -> Connection:
     parts = urlsplit(database)
     return pymysql.connect(
-        host=parts.hostname, port=parts.port or 3306, user=parts.username, database=parts.path.removeprefix("/")
+        host=parts.hostname,
+        port=parts.port or 3306,
+        user=unquote(parts.username or ""),
+        password=unquote(parts.password or ""),
+        database=parts.path.removeprefix("/"),
     )
 
 

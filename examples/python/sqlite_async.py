@@ -10,7 +10,9 @@ from tallymq import AsyncTally, Message, Reject, Retry
 
 async def transfer(tally: AsyncTally, connection: aiosqlite.Connection, amount: int) -> None:
     async with tally.transaction(connection) as tx:
-        await connection.execute("UPDATE account SET balance = balance - ? WHERE id = 'lilei'", (amount,))
+        cursor = await connection.execute("UPDATE account SET balance = balance - ? WHERE id = 'lilei'", (amount,))
+        if cursor.rowcount == 0:
+            raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

@@ -10,7 +10,9 @@ from tallymq import Message, Reject, Retry, Tally
 
 def transfer(tally: Tally, connection: sqlite3.Connection, amount: int) -> None:
     with tally.transaction(connection) as tx:
-        connection.execute("UPDATE account SET balance = balance - ? WHERE id = 'lilei'", (amount,))
+        cursor = connection.execute("UPDATE account SET balance = balance - ? WHERE id = 'lilei'", (amount,))
+        if cursor.rowcount == 0:
+            raise LookupError("no such account")
         tx.publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
 
 

@@ -11,6 +11,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
@@ -53,6 +54,13 @@ def mariadb() -> Iterator[MariaDb]:
         yield server
 
 
+def execute(bank: Bank, script: str) -> None:
+    with closing(bank.connect()) as connection:
+        for statement in script.strip().removesuffix(";").split(";"):
+            connection.cursor().execute(statement)
+        connection.commit()
+
+
 def bank_of(request: pytest.FixtureRequest, dialect: str, path: Path) -> Bank:
     if dialect == "sqlite":
         bank = adapters.sqlite_bank(path)
@@ -61,11 +69,7 @@ def bank_of(request: pytest.FixtureRequest, dialect: str, path: Path) -> Bank:
     else:
         bank = adapters.mariadb_bank(request.getfixturevalue("mariadb"))
     bank.prepare()
-    connection = bank.connect()
-    connection.cursor().execute("DELETE FROM account")
-    connection.cursor().execute("INSERT INTO account VALUES ('lilei', 1000), ('hanmeimei', 1000)")
-    connection.commit()
-    connection.close()
+    execute(bank, "DROP TABLE account;" + (EXAMPLES / "accounts.sql").read_text("utf-8"))
     return bank
 
 
@@ -125,6 +129,7 @@ def test_several_callers_at_once_create_and_lose_no_money(
     transfer = main.__globals__["transfer"]
     together = threading.Barrier(CALLERS, timeout=DEADLINE_S)
     total = CALLERS * TRANSFERS
+    execute(bank, "UPDATE account SET balance = 5000 WHERE id = 'lilei'")
 
     def finish() -> None:
         wait_for("all credits", lambda: bank.ask("SELECT COUNT(*) FROM tallymq_inbox") == [(total,)])
@@ -151,7 +156,7 @@ def test_several_callers_at_once_create_and_lose_no_money(
         for copy in [threads.submit(run_copy) for _ in range(CALLERS)]:
             copy.result()
     found = dict(bank.ask("SELECT id, balance FROM account"))
-    assert found == {"lilei": 1_000 - 100 * total, "hanmeimei": 1_000 + 100 * total}
+    assert found == {"lilei": 5_000 - 100 * total, "hanmeimei": 1_000 + 100 * total}
 
 
 @pytest.mark.parametrize(
@@ -182,6 +187,29 @@ def test_a_credit_to_a_missing_account_becomes_a_dead_letter(
             asyncio.run(main(broker.url, bank.url("")))
         (letter,) = broker.dead_letters("transfers", "bank")
         assert "no such account" in letter.reason
+
+
+@pytest.mark.parametrize(("name", "driver"), [case(*each) for each in DRIVERS.items() if each[0] != "batches"])
+@pytest.mark.sample(2)
+def test_a_debit_from_a_missing_account_sends_nothing(request, tmp_path, name, driver):
+    dialect, _, through = driver.partition("+")
+    bank = bank_of(request, dialect, tmp_path / "bank.db")
+    execute(bank, "DELETE FROM account WHERE id = 'lilei'")
+    main = runpy.run_path(str(EXAMPLES / "python" / f"{name}.py"))["main"]
+    with Broker() as broker:
+        with pytest.raises(Exception, match=r"no such account|No row was found"):
+            asyncio.run(main(broker.url, bank.url(through)))
+        assert broker.messages("transfers") == []
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.parametrize("name", ["pymysql_blocking", "aiomysql_pool"])
+def test_a_mysql_example_uses_the_password_of_its_url(request, tmp_path, name):
+    bank = bank_of(request, "mysql", tmp_path / "bank.db")
+    execute(bank, "GRANT ALL ON bank.* TO 'a@b'@'%' IDENTIFIED BY 'p@ss/w'")
+    url = bank.url().replace("root@", "a%40b:p%40ss%2Fw@")
+    ran(sys.executable, str(EXAMPLES / "python" / f"{name}.py"), "memory://", url, folder=tmp_path)
+    assert dict(bank.ask("SELECT id, balance FROM account")) == {"lilei": 900, "hanmeimei": 1_100}
 
 
 def test_every_example_is_run() -> None:
@@ -232,10 +260,9 @@ def test_the_django_project_runs(cluster: Cluster, tmp_path: Path) -> None:
     manage = [sys.executable, str(project / "manage.py")]
     ran(*manage, "migrate", "--verbosity", "0", folder=project, environment=environment)
     ran(*manage, "makemigrations", "--check", folder=project, environment=environment)
-    connection = bank.connect()
-    connection.execute("INSERT INTO bank_account VALUES ('lilei', 1000), ('hanmeimei', 1000)")
-    connection.commit()
-    connection.close()
+    with pytest.raises(AssertionError, match="no such account"):
+        ran(*manage, "transfer", "25", folder=project, environment=environment)
+    ran(*manage, "loaddata", "accounts", folder=project, environment=environment)
     worker = subprocess.Popen(
         [*manage, "tallymq_worker"], cwd=project, env={**os.environ, **environment}, stdin=subprocess.DEVNULL
     )

@@ -6,5 +6,6 @@ from tallymq.django import atomic, publish
 
 @atomic
 def transfer(amount: int) -> None:
-    Account.objects.filter(pk="lilei").update(balance=F("balance") - amount)
+    if Account.objects.filter(pk="lilei").update(balance=F("balance") - amount) == 0:
+        raise LookupError("no such account")
     publish("transfers", {"to": "hanmeimei", "amount": amount}, key="hanmeimei")
