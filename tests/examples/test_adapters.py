@@ -326,7 +326,7 @@ def test_users_code_that_follows_the_examples_is_clean_under_mypy_strict(users: 
 
 @pytest.mark.needs_node
 @pytest.mark.parametrize(("part", "path"), PARTS)
-@pytest.mark.long
+@pytest.mark.sample(1)
 def test_users_code_that_follows_the_examples_is_clean_under_pyright(users: Path, part: str, path: str) -> None:
     settings = {"include": [part], "extraPaths": ["site", *([path] if path else [])]}
     (users / "pyrightconfig.json").write_text(json.dumps(settings), encoding="utf-8")

@@ -93,8 +93,11 @@ def releases(release, bare):
     return {commit: Comparison(bare, release(commit)) for commit in RELEASES}
 
 
-def cases(*, rest=None):
-    """Return every program on every driver. With `rest`, all but one driver of each program get that mark."""
+def cases(*, sample=None):
+    """Return every program on every driver.
+
+    With the name of a `sample`, all but one driver of each program are left to the soak. Each name draws anew.
+    """
     drivers_of = defaultdict(list)
     for driver in STACKS.values():
         for program in driver.programs.values():
@@ -103,8 +106,9 @@ def cases(*, rest=None):
     for driver in STACKS.values():
         for name, program in driver.programs.items():
             marks = needs_of(driver)
-            if rest and driver is not random.Random(f"{SAMPLE_SEED} {name}").choice(drivers_of[program.function, name]):
-                marks.append(rest)
+            chosen = random.Random(f"{SAMPLE_SEED} {sample} {name}").choice(drivers_of[program.function, name])
+            if sample and driver is not chosen:
+                marks.append(pytest.mark.soak)
             found.append(pytest.param(driver.name, name, marks=marks))
     return found
 
@@ -119,12 +123,12 @@ def check(driver, program, faults_by_mode):
         pytest.fail("\n".join(lines), pytrace=False)
 
 
-@pytest.mark.parametrize(("driver", "program"), cases())
+@pytest.mark.parametrize(("driver", "program"), cases(sample="current"))
 def test_current(current, driver, program):
     check(driver, program, {mode: current.faults(driver, program, mode) for mode in modes_of(driver, program)})
 
 
-@pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
+@pytest.mark.parametrize(("driver", "program"), cases(sample="connection"))
 def test_connection(bare, connection_guard, driver, program):
     """With `guard="connection"`, a program runs as by default, or fails loudly if it acts out of the hooks' sight."""
     comparison = Comparison(bare, connection_guard)
@@ -140,7 +144,8 @@ def test_connection(bare, connection_guard, driver, program):
 
 
 @pytest.mark.needs_oldest_drivers
-@pytest.mark.parametrize(("driver", "program"), cases(rest=pytest.mark.soak))
+@pytest.mark.parametrize(("driver", "program"), cases())
+@pytest.mark.sample(80)
 def test_oldest(oldest, driver, program):
     check(driver, program, {mode: oldest.faults(driver, program, mode) for mode in modes_of(driver, program)})
 

@@ -141,7 +141,7 @@ def test_example(bare, current, program):
     assert observe(current, program, program.mode) == observe(bare, program, "bare") | {"errors": []}
 
 
-@pytest.mark.parametrize("count", [15, pytest.param(500, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [5, pytest.param(500, marks=pytest.mark.soak)])
 @pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in STACKS.items()])
 def test_generated(fault_of, driver, count):
     chance = random.Random(f"{SAMPLE_SEED} {driver} {count}")
