@@ -30,9 +30,13 @@ async def credit(message: Message, db: Any) -> None:
 async def main(url: str, database: str) -> None:
     done = asyncio.Event()
     parts = urlsplit(database)
-    place = {"host": parts.hostname, "port": parts.port or 3306}
-    login = {"user": unquote(parts.username or ""), "password": unquote(parts.password or "")}
-    async with aiomysql.create_pool(db=parts.path.removeprefix("/"), **place, **login) as pool:
+    async with aiomysql.create_pool(
+        host=parts.hostname,
+        port=parts.port or 3306,
+        user=unquote(parts.username or ""),
+        password=unquote(parts.password or ""),
+        db=parts.path.removeprefix("/"),
+    ) as pool:
         async with AsyncTally(url, service="bank", database=pool, guard="connection") as tally:
             await tally.migrate()
             tally.declare_topic("transfers", order="key")
