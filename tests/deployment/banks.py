@@ -13,7 +13,7 @@ from bank_b import tally as receiver
 PAUSE_S = 0.1
 
 
-@receiver.consumer("transfers")
+@receiver.consumer("payouts")
 def credit(message, db):
     db.execute("INSERT INTO ledger VALUES (?, ?)", [message.key, message.json()])
     print("credited", message.json(), flush=True)
@@ -34,7 +34,7 @@ def main():
             account = f"account-{sent % 16}"
             with sender.transaction(debits) as tx:
                 debits.execute("INSERT INTO ledger VALUES (?, ?)", [account, sent])
-                tx.publish("transfers", sent, key=account)
+                tx.publish("payouts", sent, key=account)
             sent += 1
             time.sleep(PAUSE_S)
         while arrivals.execute("SELECT COUNT(*) FROM ledger").fetchall() < [(sent,)]:

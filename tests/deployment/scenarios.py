@@ -55,7 +55,7 @@ def three_machines(engine):
     engine.operator.shell(enable)
     expect_strangers_to_be_denied(engine, "tallymq-cluster/ca.pem", "mq3.example.com")
     engine.operator.shell(" && ".join(runbook("deployment", "Connecting the applications")))
-    engine.operator.shell("tallymq --credential-file bank-a.key message publish transfers hello --key bob")
+    engine.operator.shell("tallymq --credential-file bank-a.key message publish payouts hello --key bob")
 
 
 def ship_of_theseus(engine):

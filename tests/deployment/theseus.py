@@ -119,7 +119,7 @@ class Ship:
                 assert self.run(f'{curl} -H "Authorization: Bearer $(cat admin.key)" {url}').stdout == "200"
             assert self.run(f"{curl} https://{name}:7072/v1/topics").stdout == "401"
         self._engine.point(NAME, [host(number)])
-        assert "transfers" in self.run(f"tallymq --server {NAME} topic list").stdout
+        assert "payouts" in self.run(f"tallymq --server {NAME} topic list").stdout
         self._update_dns()
         text = (self._config(number) / "node.toml").read_text().replace(f"node-{number}", "NODE")
         return {key: value for key, value in tomllib.loads(text).items() if key not in OWN_SETTINGS}
