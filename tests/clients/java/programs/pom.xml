@@ -4,7 +4,7 @@
   <parent>
     <groupId>example.tallymq</groupId>
     <artifactId>tallymq-parent</artifactId>
-    <version>0.8.0</version>
+    <version>0.9.0</version>
     <relativePath>../../../../clients/java</relativePath>
   </parent>
   <artifactId>tallymq-test-programs</artifactId>
@@ -29,7 +29,7 @@
     <dependency>
       <groupId>example.tallymq</groupId>
       <artifactId>tallymq-spring-boot-starter</artifactId>
-      <version>0.8.0</version>
+      <version>0.9.0</version>
     </dependency>
     <dependency>
       <groupId>org.springframework.boot</groupId>
