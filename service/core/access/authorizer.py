@@ -213,8 +213,8 @@ class Authorizer:
         """Return the error that `authorize` raises in the current mode, or None."""
         if principal.credential == SYSTEM.credential or action is Action.JOIN:
             return None
-        if not self._is_valid(principal):
-            return Refused(Error.UNAUTHENTICATED)
+        if lapse := self._lapse(principal):
+            return Refused(Error.UNAUTHENTICATED, lapse)
         if principal.name in self.policy.suspended:
             return suspended(principal.name)
         mode = self.policy.mode
@@ -239,19 +239,26 @@ class Authorizer:
             action, resource = Action.PUBLISH, Resource("topic", topic)
         return Refused(Error.PERMISSION_DENIED, f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}")
 
-    def _is_valid(self, principal: Principal) -> bool:
-        """Return whether the credential that a front accepted has neither expired nor been deleted since."""
+    def _lapse(self, principal: Principal) -> str:
+        """Return why the credential that a front accepted is no longer valid, or "" if it still is.
+
+        The caller has proved that it holds the credential, so it may learn the reason.
+        """
+        credential = principal.credential
         if principal.expires_ms and principal.expires_ms <= time.time() * 1_000:
-            return False
-        if principal.credential == WEBHOOK_CREDENTIAL:
+            is_token = principal.direct().credential == "jwt"
+            return "the token has expired" if is_token else "the access key has expired"
+        if credential == WEBHOOK_CREDENTIAL:
             # Its worker learns of the owner's deletion only with a heartbeat, when the name may be in use again.
-            return not 0 < principal.issued_ms < self.policy.deleted_at.get(principal.name, 0)
-        if principal.credential in _NOT_KEYS:
-            return principal.credential != "certificate" or not self.is_revoked(principal.name, principal.issued_ms)
-        found = self.policy.find_key(principal.credential)
-        if found is None:
-            return principal.credential.startswith(MQTT_PREFIX) and self._is_valid(principal.direct())
-        return found[0] == principal.name
+            is_orphan = 0 < principal.issued_ms < self.policy.deleted_at.get(principal.name, 0)
+            return "the webhook's owner was deleted" if is_orphan else ""
+        if credential in _NOT_KEYS:
+            is_revoked = credential == "certificate" and self.is_revoked(principal.name, principal.issued_ms)
+            return "the certificate was revoked" if is_revoked else ""
+        found = self.policy.find_key(credential)
+        if found is None and credential.startswith(MQTT_PREFIX):
+            return self._lapse(principal.direct())
+        return "" if found and found[0] == principal.name else "the access key was deleted"
 
     def _not_an_operator(self, principal: Principal, action: Action) -> Refused | None:
         if self.operators and principal.name not in self.operators:

@@ -130,3 +130,18 @@ async def test_a_wrong_key_fails_without_waiting_for_the_timeout(users):
                 await call()
             assert wrong[20:] not in str(failed.value)
         await tally.close()
+
+
+async def test_a_caller_whose_credential_lapses_after_its_login_learns_why(users):
+    key = await users.add_key("alice")
+    alice = await users.authenticate(f"Bearer {key}")
+    await users.delete_key("alice", key)
+    reasons = {
+        alice: "the access key was deleted",
+        alice.over_mqtt(): "the access key was deleted",
+        alice._replace(expires_ms=1): "the access key has expired",
+        alice._replace(expires_ms=1, credential="jwt"): "the token has expired",
+    }
+    for principal, reason in reasons.items():
+        with pytest.raises(Refused, match=reason):
+            await users.node.node.parts.broker.route(principal)
