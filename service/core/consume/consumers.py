@@ -115,7 +115,7 @@ class Consumers:
         self._delivery.join(member, topic)
         try:
             with (
-                self.presence.present(options.group),
+                self.presence.present(options.group, options.topic),
                 Tasks(lambda error: log.error("joining a group failed", exc_info=error)) as tasks,
             ):
                 # The first lease would also give the group its position, but not until the consumer has granted credit.
@@ -141,7 +141,7 @@ class Consumers:
         shard = self._cluster.shards[shard_number]
         await self._cluster.catch_up(shard)
         await join_shard(self._cluster, shard, group, topic, latest=start_at_latest, time_ms=start_at_ms)
-        self.presence.seen(group)
+        self.presence.seen(group, topic.name)
 
     async def fetch(self, options: ConsumerOptions, record_bytes_max: int, wait_ms: int) -> list[Delivered]:
         """Lease messages, waiting up to `wait_ms` for the first. Raises Refused."""
@@ -153,7 +153,7 @@ class Consumers:
         if options.start_at_latest or options.start_at_ms or topic.options.priority:
             # The fetch may end before it has tried to lease from every queue.
             await join_led_shards(self._cluster, options, topic)
-        with self.presence.present(options.group):
+        with self.presence.present(options.group, options.topic):
             return await self._fetch(options, await self._usable_topic(options.topic), record_bytes_max, wait_ms)
 
     def _end_stalled(self) -> None:

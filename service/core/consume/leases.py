@@ -67,7 +67,8 @@ class Leases:
         shard = self._place(group, ranges)
         begin_attempt = begin_attempt and await self._can_refund(shard, group)
         held = await self._propose(shard, Extend(group, ranges, lease_ms, begin_attempt))
-        self._presence.seen(group)
+        for topic in {each.topic for each in ranges}:
+            self._presence.seen(group, topic)
         return held
 
     async def renew(self, principal: Principal, group: str, ranges: Ranges, *, lease_ms: int) -> list[bool]:

@@ -1,6 +1,6 @@
-"""Tracks which groups have, or recently had, consumers on this node.
+"""Tracks which groups have, or recently had, consumers on this node, and on which topics.
 
-The metadata leader asks every node for this before it lets an abandoned group expire.
+The metadata leader asks every node for this before it lets an abandoned group expire, and for the health checks.
 """
 
 from __future__ import annotations
@@ -16,6 +16,9 @@ REMEMBERED_S = 600.0
 KEEP_ALIVE_S = 20.0
 """How often a forwarded subscription tells a node that it is still there. Without credit, it makes no other calls."""
 
+ANY_TOPIC = ""
+"""In place of a topic: the group as a whole."""
+
 
 class Usage(NamedTuple):
     """How long ago each recently used group had a consumer on a node (0: now), and how long the node has run."""
@@ -30,32 +33,42 @@ class Presence:
     def __init__(self) -> None:
         self._now_s = asyncio.get_running_loop().time
         self._started_s = self._now_s()
-        self._open = Counter[str]()
-        self._seen_s = OrderedDict[str, float]()
+        self._open = Counter[tuple[str, str]]()
+        self._seen_s = OrderedDict[tuple[str, str], float]()
+        """By group and topic, least recent first."""
 
     @contextmanager
-    def present(self, group: str) -> Iterator[None]:
-        """Count a group as in use within the block."""
-        self._open[group] += 1
+    def present(self, group: str, topic: str) -> Iterator[None]:
+        """Count a group as reading a topic within the block."""
+        pairs = (group, ANY_TOPIC), (group, topic)
+        for pair in pairs:
+            self._open[pair] += 1
         try:
             yield
         finally:
-            self._open[group] -= 1
-            if not self._open[group]:
-                del self._open[group]
-            self.seen(group)
+            for pair in pairs:
+                self._open[pair] -= 1
+                if not self._open[pair]:
+                    del self._open[pair]
+            self.seen(group, topic)
 
-    def seen(self, group: str) -> None:
-        """Note that a group is in use now."""
-        now_s = self._seen_s[group] = self._now_s()
-        self._seen_s.move_to_end(group)
+    def seen(self, group: str, topic: str) -> None:
+        """Note that a group reads a topic now."""
+        now_s = self._now_s()
+        for pair in (group, ANY_TOPIC), (group, topic):
+            self._seen_s[pair] = now_s
+            self._seen_s.move_to_end(pair)
         while next(iter(self._seen_s.values())) < now_s - REMEMBERED_S:
             self._seen_s.popitem(last=False)
 
+    def idle_ms(self, group: str, topic: str) -> int | None:
+        """Return how long ago a group had a consumer of a topic here (0: now), or None if none is remembered."""
+        if (group, topic) in self._open:
+            return 0
+        seen_s = self._seen_s.get((group, topic))
+        return None if seen_s is None else round((self._now_s() - seen_s) * 1_000)
+
     def usage(self, groups: Sequence[str]) -> Usage:
         """Return what this node knows about these groups."""
-        now_s = self._now_s()
-        idle_ms = {name: round((now_s - self._seen_s[name]) * 1_000) for name in groups if name in self._seen_s}
-        return Usage(
-            idle_ms | {name: 0 for name in groups if name in self._open}, round((now_s - self._started_s) * 1_000)
-        )
+        idle_ms = {name: ms for name in groups if (ms := self.idle_ms(name, ANY_TOPIC)) is not None}
+        return Usage(idle_ms, round((self._now_s() - self._started_s) * 1_000))

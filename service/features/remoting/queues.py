@@ -210,7 +210,7 @@ class Queues:
         if not place.group:
             return led, queue, Standing()
         check_name(place.group, "consumer_group")
-        self._presence.seen(place.group)
+        self._presence.seen(place.group, place.topic)
         return led, queue, offsets.standing(led.view, *_fields(place))
 
     async def _require(self, led: Shard, command: CommitOffset | SendBack | LockQueue) -> None:

@@ -61,7 +61,7 @@ async def test_a_lagging_group_is_idle_once_its_consumers_have_been_gone_for_a_w
     )
     assert [*(await report(instant)).idle_consumers] == [admin.StalledGroup(group="bank", duration_ms=400_000)]
     assert b'tallymq_group_without_consumers_seconds{group="bank"} 400.0' in instant.node.parts.core.metrics.page()
-    with presence.present("bank"):
+    with presence.present("bank", "transfers"):
         assert not (await report(instant)).idle_consumers
 
 
