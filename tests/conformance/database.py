@@ -33,6 +33,8 @@ class Dialect:
     pause: str
     end_own_connection: str
     lock_waits: str
+    idle_writers: str
+    """Finds the ids of the sessions that have written in their transaction, and wait for their client."""
     insert_fence_unless_locked: str
     shutdown_reply: bytes
     """The error that a server sends when it shuts down, in its wire format."""
@@ -46,6 +48,8 @@ POSTGRESQL = Dialect(
     pause="SELECT 1 FROM pg_sleep(0.5)",
     end_own_connection="SELECT pg_terminate_backend(pg_backend_pid())",
     lock_waits="SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'",
+    idle_writers="SELECT pid FROM pg_stat_activity WHERE datname = current_database()"
+    " AND state = 'idle in transaction' AND backend_xid IS NOT NULL",
     insert_fence_unless_locked="SET LOCAL lock_timeout = 50; INSERT INTO tallymq_txn VALUES ('{}', 2, {})",
     shutdown_reply=b"E" + struct.pack(">I", 4 + len(POSTGRES_SHUTDOWN)) + POSTGRES_SHUTDOWN,
 )
@@ -58,6 +62,8 @@ MARIADB = Dialect(
     end_own_connection="KILL CONNECTION_ID()",
     lock_waits="SELECT 1 FROM information_schema.innodb_trx JOIN information_schema.processlist"
     " ON id = trx_mysql_thread_id WHERE db = DATABASE() AND trx_state = 'LOCK WAIT'",
+    idle_writers="SELECT id FROM information_schema.innodb_trx JOIN information_schema.processlist"
+    " ON id = trx_mysql_thread_id WHERE db = DATABASE() AND command = 'Sleep' AND trx_rows_modified > 0",
     insert_fence_unless_locked="SET STATEMENT innodb_lock_wait_timeout = 0 FOR"
     " INSERT INTO tallymq_txn VALUES ('{}', 2, {})",
     shutdown_reply=bytes([len(MYSQL_SHUTDOWN), 0, 0, 1]) + MYSQL_SHUTDOWN,

@@ -53,7 +53,11 @@ class Link:
         self.refusals = 0
         self.read_only_count = 0
         """How often a server has refused a write as read-only, or a client has asked whether it would."""
+        self.silenced_count = 0
+        """How many requests `go_silent` has discarded."""
         self._is_down = False
+        self._is_silent = False
+        self._misspelt = b""
         self._delay_s = 0.0
         self._replying = threading.Event()
         self._replying.set()
@@ -65,6 +69,15 @@ class Link:
     def refuse(self) -> None:
         """Close each connection, old or new, as soon as it carries anything."""
         self._is_down = True
+
+    def go_silent(self) -> None:
+        """Accept connections, but forward nothing on them or on those that exist."""
+        self._is_silent = True
+        self._is_down = False
+
+    def misspell(self, word: str) -> None:
+        """Change the last letter of a word in each request, so that the server does not know it."""
+        self._misspelt = word.encode()
 
     def slow_down(self, delay_s: float) -> None:
         """Delay each reply."""
@@ -87,6 +100,8 @@ class Link:
     def heal(self) -> None:
         """End all faults, and forward what was held."""
         self._is_down = False
+        self._is_silent = False
+        self._misspelt = b""
         self._delay_s = 0.0
         self._replying.set()
         for point in self._breakpoints.values():
@@ -96,6 +111,11 @@ class Link:
         if self._is_down:
             self.refusals += 1
             raise HangUp
+        if self._is_silent:
+            self.silenced_count += is_request
+            return b""
+        if is_request and self._misspelt:
+            chunk = chunk.replace(self._misspelt, self._misspelt[:-1] + b"x")
         if is_request and self._awaited and self._awaited in chunk:
             self._awaited = b""
             self._found = connection

@@ -35,6 +35,19 @@ class Program:
         self._problem = ""
         self._numbers = itertools.count(1)
 
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    @contextlib.contextmanager
+    def another(self) -> Iterator["Program"]:
+        """Yield a second instance of the program, with a log beside this one's."""
+        second = Program(self._command, self.log.with_suffix(".second.log"))
+        try:
+            yield second
+        finally:
+            second.kill()
+
     def launch(self) -> None:
         """Start the process, unless it has been started and not killed."""
         if self._process is not None:
@@ -95,7 +108,9 @@ class Program:
     def expect(self, **fields: object) -> Event:
         return self.wait_for(json.dumps(fields), lambda: self.take(**fields))
 
-    def wait_for(self, what: str, look: Callable[[], Found | None], pause_s: float = POLL_S) -> Found:
+    def wait_for(
+        self, what: str, look: Callable[[], Found | None], pause_s: float = POLL_S, timeout_s: float = DEADLINE_S
+    ) -> Found:
         """Return the first truthy result of `look`. Raises TimeoutError, or ProgramError if waiting is pointless."""
 
         def look_while_alive() -> Found | None:
@@ -105,7 +120,7 @@ class Program:
                 raise ProgramError(f"the program {problem} while the runner waited for {what}")
             return found
 
-        return wait_for(what, look_while_alive, DEADLINE_S, pause_s)
+        return wait_for(what, look_while_alive, timeout_s, pause_s)
 
     def begin(self, label: str, **fields: object) -> "Transaction":
         """Open a sender's transaction."""
@@ -192,6 +207,11 @@ class Transaction:
     def outcome(self) -> str:
         """Wait for the end of a sender's call."""
         return self._program.wait_for(f"the end of {self._id}", self._end)["outcome"]
+
+    def error(self) -> str:
+        """Wait for the end of a sender's call, and return its error, if it has one."""
+        self.outcome()
+        return self._end().get("error") or ""
 
     def _end(self) -> Event | None:
         return self._program.peek(event="ended", id=self._id)

@@ -171,16 +171,23 @@ def expect(what: str, found: object, wanted: object) -> None:
 
 @dataclass(frozen=True)
 class Scenario:
-    """`rule` is an anchor in the page of its level, and `feature` an optional feature that the scenario needs."""
-
-    play: Callable[[Rig], None]
+    play: Callable[[Rig], str | None]
+    """May return a measurement, which the verdict shows."""
     rule: str
-    feature: str
+    """An anchor in the page of its level."""
+    feature: str = ""
+    """An optional feature of the client that the scenario needs."""
+    database: str = ""
+    """The only database on which the scenario has a meaning, if there is one."""
+    is_slow: bool = False
+    """Whether this repository's CI leaves the scenario to the soak."""
 
     @property
     def name(self) -> str:
         return self.play.__name__
 
 
-def scenario(rule: str, feature: str = "") -> Callable[[Callable[[Rig], None]], Scenario]:
-    return lambda play: Scenario(play, rule, feature)
+def scenario(
+    rule: str, feature: str = "", *, database: str = "", is_slow: bool = False
+) -> Callable[[Callable[[Rig], str | None]], Scenario]:
+    return lambda play: Scenario(play, rule, feature, database, is_slow)

@@ -20,11 +20,15 @@ from tests.conformance.production import (
     credentials,
     databases,
     handlers,
+    lost_nodes,
+    lost_workers,
     outages,
     payloads,
     progress,
+    rejections,
     runs,
     sagas,
+    stops,
     traces,
 )
 from tests.conformance.program import Program, ProgramError
@@ -40,8 +44,9 @@ RULES = "docs/guides/other-languages.md"
 PRODUCTION_RULES = "docs/libraries.md"
 SCENARIOS = _scenarios_in(sending, receiving)
 PRODUCTION_SCENARIOS = _scenarios_in(
-    databases, outages, credentials, handlers, runs, progress, sagas, attempts, traces, payloads
-)
+    lost_workers, lost_nodes, databases, outages, credentials, rejections, stops, handlers, runs, progress, sagas,
+    attempts, traces, payloads,
+)  # fmt: skip
 INDEPENDENT_SCENARIOS = _scenarios_in(independent)
 LEVELS = {"core": SCENARIOS, "production": PRODUCTION_SCENARIOS, "independent": INDEPENDENT_SCENARIOS}
 SNAPSHOT_SCENARIOS = [each for each in SCENARIOS if each.rule in {"snapshots", "stale-deliveries"}]
@@ -83,6 +88,7 @@ def run(
 ) -> list[Verdict]:
     """Print and return the verdicts, and leave the logs in `folder`. Raises ProgramError if there is no `hello`."""
     dialect = DIALECTS[database]
+    scenarios = [each for each in scenarios if each.database in {"", database}]
     waiting = deque(enumerate(scenarios))
     verdicts = []
 
@@ -131,7 +137,7 @@ def _play(scenario: Scenario, rig: Rig) -> Verdict:
     if scenario.feature in program.lacks:
         return Verdict(scenario, "skipped", program.log, f"the client lacks `{scenario.feature}`")
     try:
-        scenario.play(rig)
+        measurement = scenario.play(rig)
         if rig.is_serving:
             rig.stop()
     except Exception as error:  # noqa: BLE001 - a faulty client can also break the runner's own calls
@@ -140,4 +146,4 @@ def _play(scenario: Scenario, rig: Rig) -> Verdict:
             traceback.print_exc(file=log)
         is_expected = isinstance(error, AssertionError | TimeoutError | ProgramError)
         return Verdict(scenario, "FAILED", program.log, str(error) if is_expected else repr(error))
-    return Verdict(scenario, "passed", program.log)
+    return Verdict(scenario, "passed", program.log, measurement or "")

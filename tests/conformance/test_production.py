@@ -48,12 +48,14 @@ def test_the_table_names_only_what_the_source_has(library):
     assert names_in(options) - names_in(source) == set()
 
 
+@pytest.mark.parametrize("is_slow", [False, pytest.param(True, marks=pytest.mark.soak)], ids=["quick", "slow"])
 @pytest.mark.parametrize("database", DATABASES)
 @pytest.mark.parametrize("library", LIBRARIES)
-def test_a_library_does_what_the_table_says(library, database, tmp_path):
-    verdicts = run(command_of(library, database), tmp_path, database, PRODUCTION_SCENARIOS)
+def test_a_library_does_what_the_table_says(library, database, is_slow, tmp_path):
+    scenarios = [each for each in PRODUCTION_SCENARIOS if each.is_slow == is_slow]
+    verdicts = run(command_of(library, database), tmp_path, database, scenarios)
     unmet = [verdict for verdict in verdicts if verdict.result != "passed"]
-    denied = {rule for rule, cell in column_of(library).items() if cell == "no"}
+    denied = {rule for rule, cell in column_of(library).items() if cell == "no"} & {each.rule for each in scenarios}
     assert {verdict.scenario.rule for verdict in unmet} == denied, report(unmet)
 
 

@@ -36,6 +36,7 @@ class TcpProxy:
         self.intercept: Callable[[int, bool, bytes], bytes] = lambda _connection, _is_request, chunk: chunk
         self._clients: list[socket.socket] = []
         self._forgotten = 0
+        self._stranded = 0
         self._is_muted = False
         self._mute_after = b""
         self._stopping = threading.Event()
@@ -58,6 +59,11 @@ class TcpProxy:
     def forget(self) -> None:
         """Discard from now on whatever arrives on the connections that exist, without closing them."""
         self._forgotten = self.accepted
+
+    def strand(self) -> None:
+        """Like `forget`, but the targets never learn that their client has closed, as if its machine were gone."""
+        self.forget()
+        self._stranded = self._forgotten
 
     def mute(self, *, after: bytes = b"") -> None:
         """Discard all replies from now on, or once a request contains `after`. Requests still reach their targets."""
@@ -89,6 +95,9 @@ class TcpProxy:
             for end in (near, far):
                 end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             for end in self._readable(near, far):
+                if number <= self._stranded:
+                    self._discard_until_closed(far)
+                    return
                 if not (data := end.recv(65_536)):
                     return
                 # Read first: `cut` forgets a connection before it ends `mute`, so no muted reply slips through.
@@ -106,6 +115,11 @@ class TcpProxy:
                     far.sendall(data)
                 elif not is_muted:
                     near.sendall(self._rewrite_reply(data))
+
+    def _discard_until_closed(self, end: socket.socket) -> None:
+        for _ in self._readable(end):
+            if not end.recv(65_536):
+                return
 
 
 def serve_name(monkeypatch: pytest.MonkeyPatch, name: str, answer: Callable[[int], list[str]]) -> None:

@@ -1,12 +1,18 @@
-"""The scenarios for a database that fails over, has few connections, or gets a new password."""
+"""The scenarios for a database that fails over, is read-only, has few connections, or gets a new password."""
 
-from tests.conformance.production.managed import create_account, old_primary, rotated_password
+import time
+
+from tests.conformance.production.managed import create_account, old_primary, read_only_spell, rotated_password
 from tests.conformance.production.steps import expect_committed, wait_health, wait_ready
 from tests.conformance.program import Event, Transaction
 from tests.conformance.rig import CHECK_AFTER_MS, Rig, expect, scenario
 from tests.conformance.sending import count_checks, is_checked_twice_since
 
 WORKERS = 4
+SETTLED_S = 30
+"""Time enough to rid any pool of an old primary's connections."""
+COUNTED_S = 20
+LOGINS_MAX = 40
 
 
 def apply_in_first_attempt(handler: Transaction) -> None:
@@ -74,6 +80,52 @@ def handlers_and_checks_leave_an_old_primary(rig: Rig) -> None:
         expect("the messages", rig.published(), [sender.label])
         expect_committed(rig.transfer("after"))
         rig.stop()
+
+
+@scenario("read-only-spells")
+def a_service_starts_during_a_read_only_spell_and_stays_live(rig: Rig) -> None:
+    labels = [f"credit-{number}" for number in range(WORKERS)]
+    create_account(rig.database)
+    rig.broker.send_together(labels)
+    with read_only_spell(rig):
+        rig.start(fail_fast=False)
+        expect_committed(rig.program.call("read"))
+        wait_health(rig, "the spell", lambda health: fail_handlers(rig) or (not health["ready"] and health["problems"]))
+    rig.drain(apply_in_first_attempt)
+    rig.expect_handled(*labels)
+    wait_ready(rig)
+    expect_committed(rig.transfer("after"))
+
+
+@scenario("read-only-spells", is_slow=True)
+def logins_back_off_during_a_read_only_spell(rig: Rig) -> str:
+    labels = [f"credit-{number}" for number in range(20)]
+    proxy = rig.database_link.proxy
+
+    def stay_live_for(seconds: float) -> None:
+        end = time.monotonic() + seconds
+        wait_health(rig, f"liveness for {seconds} s", lambda _: fail_handlers(rig) or time.monotonic() > end)
+
+    create_account(rig.database)
+    rig.start(workers=8, pool_size=10)
+    rig.deliver("before").apply()
+    rig.drain()
+    with read_only_spell(rig):
+        rig.broker.send_together(labels)
+        stay_live_for(SETTLED_S)
+        earlier = proxy.accepted
+        stay_live_for(COUNTED_S)
+        logins = proxy.accepted - earlier
+    assert logins <= LOGINS_MAX, f"the client has logged in {logins} times in {COUNTED_S} s"
+    rig.drain(apply_in_first_attempt)
+    rig.expect_handled("before", *labels)
+    return f"{logins} logins in {COUNTED_S} s"
+
+
+def fail_handlers(rig: Rig) -> None:
+    """Let each handler that was called meet the database's refusal."""
+    while handler := rig.program.take_handler():
+        handler.apply()
 
 
 @scenario("connection-limits")

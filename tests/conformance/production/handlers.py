@@ -149,3 +149,21 @@ def a_service_without_a_database_sends_and_receives_at_least_once(rig: Rig) -> N
         handler.send(ending)
     rig.wait_for("the acknowledgements", lambda: rig.broker.is_drained(rig.broker.incoming))
     rig.expect_handled(dead=("second",))
+
+
+@scenario("other-schemas", database="postgresql")
+def a_handler_may_take_a_role_without_rights_on_the_librarys_tables(rig: Rig) -> None:
+    """That is the usual way to use row-level security."""
+    role = f"{rig.database.name}_tenant"
+    rig.database.run(f"CREATE ROLE {role}")
+    rig.database.run(f"GRANT ALL ON effect, effect_place_seq TO {role}")
+
+    def apply_as_tenant(handler: Transaction) -> None:
+        expect(f"the attempt of {handler.label}", handler.attempt, 1)
+        expect("the error of SET LOCAL ROLE", handler.sql(f"SET LOCAL ROLE {role}"), None)
+        handler.apply()
+
+    rig.start()
+    rig.broker.send("first", "second", "third", key="tenant")
+    rig.drain(apply_as_tenant)
+    expect("the rows", rig.database.effects(), ["first", "second", "third"])

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from tests.conformance.database import POSTGRESQL, Database
+from tests.conformance.rig import Rig
 from tests.support.servers import Postgres, Server
 
 
@@ -53,3 +54,23 @@ def old_primary(database: Database) -> Iterator[str]:
         create_account(copy)
         copy.run("SET GLOBAL read_only = ON")
         yield f"127.0.0.1:{server.port}"
+
+
+@contextmanager
+def read_only_spell(rig: Rig) -> Iterator[None]:
+    """Let the primary refuse writes, as a provider does when its disk is full. The client's connections are cut."""
+    database = rig.database
+    proxy = rig.database_link.proxy
+    if database.dialect is POSTGRESQL:
+        database.run(f"ALTER DATABASE {database.name} SET default_transaction_read_only = on")
+        proxy.cut()
+        yield
+        database.run(f"ALTER DATABASE {database.name} RESET default_transaction_read_only")
+    else:
+        # MySQL's setting is global, and other scenarios share the server.
+        with old_primary(database) as address:
+            proxy.lead_to(address)
+            proxy.cut()
+            yield
+        proxy.lead_to(f"127.0.0.1:{database.server.port}")
+    proxy.cut()

@@ -1,9 +1,9 @@
 """The scenarios for outages and elections, and for the health that reports them."""
 
-from tests.conformance.broker import NEVER_MS
 from tests.conformance.production.secure import secured
 from tests.conformance.production.steps import (
     LEASE_MS,
+    TIMEOUT_MS,
     expect_committed,
     publish_at_once,
     relay,
@@ -14,8 +14,6 @@ from tests.conformance.production.steps import (
 from tests.conformance.rig import Rig, expect, scenario
 
 POOL_SIZE = 4
-TIMEOUT_MS = NEVER_MS // 12
-"""Outlasts the runner's patience, so no timeout can cover for the client."""
 
 
 @scenario("broker-outages")

@@ -1,7 +1,7 @@
 """A cluster as it runs in production: three nodes, mutual TLS, and enforced grants."""
 
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,10 +31,11 @@ class SecureCluster:
 
 
 @contextmanager
-def secure_cluster() -> Iterator[SecureCluster]:
+def secure_cluster(settings: Mapping[str, object] | None = None) -> Iterator[SecureCluster]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tallymq-cluster-")))
-        cluster = stack.enter_context(Cluster.create(folder, settings={"shards": QUEUES}, operator=OPERATOR))
+        settings = {"shards": QUEUES, **(settings or {})}
+        cluster = stack.enter_context(Cluster.create(folder, settings=settings, operator=OPERATOR))
         cluster.start()
         node = cluster.nodes[0]
         tally = stack.enter_context(Tally(cluster.url, tls=node.certificates.tls, timeout_s=DEADLINE_S))
@@ -61,7 +62,7 @@ class Account:
         self._key = AccessKey.generate()
         self._admin.create_user(self._name, self._key)
         self._admin.add_grants(self._name, self.grants)
-        self._write_key()
+        self.write_token(self._key.credential)
         self.renew_certificate("client")
 
     def settings(self, *, with_key: bool = True) -> dict[str, object]:
@@ -76,29 +77,37 @@ class Account:
             settings["token_file"] = str(self._folder / "access.key")
         return settings
 
-    def rotate_key(self) -> None:
+    def rotate_key(self, expires_after: str | None = None) -> None:
         """Follow docs/security.md, with no pause between its steps."""
         old = self._key
         self._key = AccessKey.generate()
-        self._admin.add_user_key(self._name, self._key)
-        self._write_key()
+        self._admin.add_user_key(self._name, self._key, expires_after=expires_after)
+        self.write_token(self._key.credential)
         self._admin.delete_user_key(self._name, old.key_id)
 
-    def renew_certificate(self, common_name: str) -> None:
-        _, certificate, key = Authority.open(self.secure.folder / "certs").issue(common_name, ["127.0.0.1"], days=2)
+    def delete_key(self) -> None:
+        """Give the user another key, and forget to replace the file."""
+        old = self._key
+        self._key = AccessKey.generate()
+        self._admin.add_user_key(self._name, self._key)
+        self._admin.delete_user_key(self._name, old.key_id)
+
+    def renew_certificate(self, common_name: str, days: int = 2) -> None:
+        _, certificate, key = Authority.open(self.secure.folder / "certs").issue(common_name, ["127.0.0.1"], days)
         key.replace(self._folder / "client-key.pem")
         certificate.replace(self._folder / "client.pem")
 
-    def _write_key(self) -> None:
+    def write_token(self, token: str) -> None:
         draft = self._folder / "access.new"
-        draft.write_text(f"{self._key.credential}\n", "utf-8")
+        draft.write_text(f"{token}\n", "utf-8")
         draft.replace(self._folder / "access.key")
 
 
 @contextmanager
-def secured(rig: Rig) -> Iterator[Account]:
+def secured(rig: Rig, settings: Mapping[str, object] | None = None) -> Iterator[Account]:
     """Move a scenario to a secure cluster of its own."""
-    with secure_cluster() as secure:
+    with secure_cluster(settings) as secure:
         rig.broker = Broker(secure.tally, secure.stub, rig.broker.group)
         yield Account(secure, rig.broker)
-        rig.stop()
+        if rig.is_serving:
+            rig.stop()

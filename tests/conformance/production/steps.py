@@ -5,11 +5,14 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
+from tests.conformance.broker import NEVER_MS
 from tests.conformance.program import Event, Transaction
 from tests.conformance.rig import Rig, expect
 
 LEASE_MS = 10_000
 """For scenarios that break connections: a delivery that is lost on its way comes again when its lease ends."""
+TIMEOUT_MS = NEVER_MS // 12
+"""Outlasts the runner's patience, so no timeout can cover for the client."""
 
 
 def expect_committed(*senders: Transaction) -> None:

@@ -1,0 +1,165 @@
+"""The scenarios for a worker that holds the library's rows: its machine has vanished, or its handler is slow."""
+
+import re
+from dataclasses import replace
+
+from tests.conformance.database import POSTGRESQL
+from tests.conformance.production.steps import expect_committed, wait_ready
+from tests.conformance.program import Transaction
+from tests.conformance.rig import Rig, expect, scenario
+
+LEASE_MS = 5_000
+ADVICE = re.compile(r"SELECT pg_terminate_backend\((\d+)\)|KILL (\d+)")
+KEEPALIVES = "tcp_keepalives_idle", "tcp_keepalives_interval", "tcp_keepalives_count", "tcp_user_timeout"
+
+
+def advice_in_health(rig: Rig) -> list[re.Match[str]]:
+    health = rig.program.health()
+    assert health["live"], f"the client is not live, although no restart would help: {health}"
+    return list(ADVICE.finditer(" ".join(health["problems"])))
+
+
+def apply_after_one_crash(handler: Transaction) -> None:
+    assert handler.attempt <= 2, f"the wait for a lock has used an attempt of {handler.label}"
+    handler.apply()
+
+
+@scenario("lost-workers")
+def the_locks_of_a_vanished_worker_stop_no_other_key(rig: Rig) -> None:
+    """The database keeps the dead transactions until the runner follows the advice. One worker is left."""
+    database = rig.database
+    locked = ["locked-1", "locked-2"]
+    rig.start(lease_ms=LEASE_MS)
+    for label in locked:
+        expect("the error of an INSERT", rig.deliver(label).write(), None)
+    rig.wait_for("the open transactions", lambda: len(database.run(database.dialect.idle_writers)) == len(locked))
+    dead_sessions = set(database.run(database.dialect.idle_writers))
+    ended_sessions = set()
+    rig.database_link.proxy.strand()
+    rig.program.kill()
+    rig.broker.send("behind", key=locked[0])
+
+    rig.start(workers=1)
+    others = []
+
+    def serve_another_key() -> None:
+        others.append(f"other-{len(others)}")
+        rig.deliver(others[-1]).apply()
+        rig.wait_for(others[-1], lambda: others[-1] in database.effects())
+
+    rig.program.wait_for("advice in health", lambda: serve_another_key() or advice_in_health(rig), pause_s=0.5)
+    for _ in range(4):
+        serve_another_key()
+    logged = " ".join(event["text"] for event in rig.program.peek_all(event="log"))
+    assert ADVICE.search(logged), "the log does not say how to end the blocking session"
+
+    def follow_advice() -> bool:
+        for advice in advice_in_health(rig):
+            session = int(advice[1] or advice[2])
+            assert session in dead_sessions, f"the advice would end another session: {advice[0]}"
+            if session not in ended_sessions:
+                ended_sessions.add(session)
+                database.run(advice[0])
+        return ended_sessions == dead_sessions
+
+    rig.handle_until("advice for each dead session", follow_advice, apply_after_one_crash)
+    rig.drain(apply_after_one_crash)
+    rig.expect_handled(*locked, "behind", *others)
+    effects = database.effects()
+    assert effects.index(locked[0]) < effects.index("behind"), f"the key's order is lost: {effects}"
+    wait_ready(rig)
+
+
+@scenario("lost-workers", is_slow=True)
+def a_message_behind_a_live_handler_takes_effect_once_and_in_order(rig: Rig) -> None:
+    """The first process is paused for longer than its lease, and then commits."""
+    rig.start(lease_ms=LEASE_MS)
+    slow = rig.deliver("slow")
+    expect("the error of an INSERT", slow.write(), None)
+    rig.broker.send("behind", key="slow")
+    with rig.program.another() as program:
+        second = replace(rig, program=program)
+        with rig.program.paused():
+            second.start()
+            second.wait_for("advice in health", lambda: advice_in_health(second))
+            second.deliver("other").apply()
+        slow.send("return")
+        rig.stop()
+        second.drain(apply_after_one_crash)
+        wait_ready(second)
+        second.stop()
+    expect("the rows of the key", [label for label in rig.database.effects() if label != "other"], ["slow", "behind"])
+    rig.expect_handled("slow", "behind", "other")
+
+
+def settings_in(rig: Rig, transaction: Transaction, expression: str) -> str:
+    """Return the value of an expression in a transaction, and commit that."""
+    count = len(rig.database.effects())
+    expect("the error of an INSERT", transaction.sql(f"INSERT INTO effect (label) SELECT {expression}"), None)
+    transaction.send("return")
+    rig.wait_for("the commit", lambda: len(rig.database.effects()) > count)
+    return rig.database.effects()[-1]
+
+
+def joined(*settings: str) -> str:
+    return "concat_ws(' ', " + ", ".join(f"current_setting('{name}')" for name in settings) + ")"
+
+
+@scenario("lost-workers")
+def a_handler_keeps_the_lock_timeout_of_its_connection(rig: Rig) -> None:
+    database = rig.database
+    if database.dialect is POSTGRESQL:
+        expression = joined("lock_timeout")
+        wanted = "47s"
+        database.run(f"ALTER DATABASE {database.name} SET lock_timeout = '{wanted}'")
+    else:
+        expression = "CONCAT(@@innodb_lock_wait_timeout)"
+        (wanted,) = database.run(f"SELECT {expression}")
+    rig.broker.send("suspect")
+    rig.broker.abandon(rig.broker.lease())
+    rig.start(workers=1)
+    expect("a suspect's lock timeout", settings_in(rig, rig.program.handler(label="suspect"), expression), wanted)
+    for label in ("first", "second"):
+        expect("a handler's lock timeout", settings_in(rig, rig.deliver(label), expression), wanted)
+
+
+@scenario("keepalives", database="postgresql")
+def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
+    expression = joined(*KEEPALIVES)
+    (defaults,) = rig.database.run(f"SELECT {expression}")
+
+    def settings_with(label: str, **options: object) -> str:
+        rig.start(workers=1, **options)
+        found = settings_in(rig, rig.deliver(label), expression)
+        rig.drain()
+        rig.stop()
+        return found
+
+    rig.start(workers=1)
+    expect("the settings by default", settings_in(rig, rig.deliver("default"), expression), "15 5 3 0")
+    sender = rig.program.begin("sender")
+    sender.publish(rig.broker.outgoing)
+    expect("a sender's settings", settings_in(rig, sender, expression), defaults)
+    rig.drain()
+    rig.stop()
+    expect("the settings with both off", settings_with("off", database_keepalive=False), defaults)
+
+    for name, value in (("tcp_keepalives_idle", 7), ("tcp_keepalives_count", 4), ("tcp_user_timeout", 40_000)):
+        rig.database.run(f"ALTER DATABASE {rig.database.name} SET {name} = {value}")
+    expect("the stricter settings", settings_with("both", database_tcp_timeout_ms=30_000), "7 5 3 30000")
+    expect("the stricter settings", settings_with("lax", database_tcp_timeout_ms=50_000), "7 5 3 40000")
+
+
+@scenario("keepalives", database="postgresql")
+def a_server_that_refuses_keepalives_keeps_working(rig: Rig) -> None:
+    def apply_in_first_attempt(handler: Transaction) -> None:
+        expect(f"the attempt of {handler.label}", handler.attempt, 1)
+        handler.apply()
+
+    rig.database_link.misspell("tcp_keepalives_idle")
+    rig.start()
+    rig.broker.send("first", "second", "third")
+    rig.drain(apply_in_first_attempt)
+    expect_committed(rig.transfer("sent"))
+    rig.expect_handled("first", "second", "third", "sent")
+    wait_ready(rig)
