@@ -32,6 +32,8 @@ GRPC_OPTIONS: tuple[tuple[str, int], ...] = (
     ("grpc.http2.bdp_probe", 0),
     ("grpc.keepalive_time_ms", 20_000),
     ("grpc.keepalive_timeout_ms", 10_000),
+    # gRPC's core limits the wait for a ping's answer by this option, whose default is a minute.
+    ("grpc.http2.ping_timeout_ms", 10_000),
     ("grpc.keepalive_permit_without_calls", 1),
     # Clients may ping every 5 s, with or without an open call. The margin is for pings that the network bunches up.
     ("grpc.http2.min_ping_interval_without_data_ms", 2_500),
