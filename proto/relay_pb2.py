@@ -15,7 +15,7 @@ _sym_db = _symbol_database.Default()
 from tallymq.proto import messaging_pb2 as tallymq_dot_proto_dot_messaging__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19tallymq/proto/relay.proto\x12\x10tallymq.relay.v1\x1a\x1dtallymq/proto/messaging.proto\"\xc6\x03\n\x05Relay\x12;\n\x0fsession_changes\x18\x01 \x01(\x0b\x32 .tallymq.relay.v1.SessionChangesH\x00\x12.\n\x08question\x18\x02 \x01(\x0b\x32\x1a.tallymq.relay.v1.QuestionH\x00\x12(\n\x05reply\x18\x03 \x01(\x0b\x32\x17.tallymq.relay.v1.ReplyH\x00\x12\x41\n\x12resolution_request\x18\x04 \x01(\x0b\x32#.tallymq.relay.v1.ResolutionRequestH\x00\x12=\n\x10resolution_reply\x18\x05 \x01(\x0b\x32!.tallymq.relay.v1.ResolutionReplyH\x00\x12(\n\x05leads\x18\x06 \x01(\x0b\x32\x17.tallymq.relay.v1.LeadsH\x00\x12(\n\x05query\x18\x07 \x01(\x0b\x32\x17.tallymq.relay.v1.QueryH\x00\x12\x33\n\x0bquery_reply\x18\x08 \x01(\x0b\x32\x1c.tallymq.relay.v1.QueryReplyH\x00\x12\x13\n\tforwarded\x18\t \x01(\x0cH\x00\x42\x06\n\x04what\"+\n\x05Leads\x12\"\n\x03led\x18\x01 \x03(\x0b\x32\x15.tallymq.relay.v1.Led\"\"\n\x03Led\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04term\x18\x02 \x01(\x04\"J\n\x05Query\x12\r\n\x05query\x18\x01 \x01(\x06\x12\r\n\x05shard\x18\x02 \x01(\r\x12\x10\n\x08question\x18\x03 \x01(\t\x12\x11\n\targuments\x18\x04 \x01(\x0c\"Y\n\nQueryReply\x12\r\n\x05query\x18\x01 \x01(\x06\x12\x10\n\x06\x61nswer\x18\x02 \x01(\x0cH\x00\x12\x0f\n\x05\x65rror\x18\x03 \x01(\tH\x00\x12\x0e\n\x06\x64\x65tail\x18\x04 \x01(\tB\t\n\x07outcome\"`\n\x0eSessionChanges\x12\x14\n\x0creplaces_all\x18\x01 \x01(\x08\x12(\n\x06opened\x18\x02 \x03(\x0b\x32\x18.tallymq.relay.v1.Opened\x12\x0e\n\x06\x63losed\x18\x03 \x03(\x04\"\xa2\x01\n\x06Opened\x12\x0f\n\x07session\x18\x01 \x01(\x04\x12\x16\n\x0eproducer_group\x18\x02 \x01(\t\x12\x11\n\tprincipal\x18\x03 \x01(\t\x12\x10\n\x08instance\x18\x04 \x01(\x06\x12\x15\n\rwants_records\x18\x05 \x01(\x08\x12\x0e\n\x06\x63lient\x18\x06 \x01(\t\x12\x12\n\nchecks_max\x18\x07 \x01(\r\x12\x0f\n\x07is_poll\x18\x08 \x01(\x08\"<\n\x08Question\x12\x10\n\x08question\x18\x01 \x01(\x04\x12\x0f\n\x07session\x18\x02 \x01(\x04\x12\r\n\x05\x63heck\x18\x03 \x01(\x0c\"r\n\x05Reply\x12\x10\n\x08question\x18\x01 \x01(\x04\x12*\n\x07outcome\x18\x02 \x01(\x0e\x32\x19.tallymq.relay.v1.Outcome\x12\x13\n\x0b\x63ommit_bits\x18\x03 \x01(\x0c\x12\x16\n\x0eroll_back_bits\x18\x04 \x01(\x0c\"\xa0\x01\n\x11ResolutionRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\x04\x12\r\n\x05shard\x18\x02 \x01(\r\x12\x30\n\x07resolve\x18\x03 \x01(\x0b\x32\x1d.tallymq.relay.v1.ResolutionsH\x00\x12.\n\x07inquire\x18\x04 \x01(\x0b\x32\x1b.tallymq.relay.v1.QuestionsH\x00\x42\x06\n\x04what\"@\n\x0bResolutions\x12\x31\n\x0bresolutions\x18\x01 \x03(\x0b\x32\x1c.tallymq.relay.v1.Resolution\"\x93\x01\n\nResolution\x12\r\n\x05index\x18\x01 \x01(\x04\x12\r\n\x05\x62\x61tch\x18\x02 \x01(\r\x12,\n\x0b\x63oordinator\x18\x03 \x01(\x0b\x32\x17.tallymq.v1.Coordinator\x12\x16\n\x0eproducer_group\x18\x04 \x01(\t\x12\x11\n\tprincipal\x18\x05 \x01(\t\x12\x0e\n\x06\x63ommit\x18\x06 \x01(\x08\"9\n\tQuestions\x12,\n\tquestions\x18\x01 \x03(\x0b\x32\x19.tallymq.relay.v1.Inquiry\"\x90\x01\n\x07Inquiry\x12,\n\x0bparticipant\x18\x01 \x01(\x0b\x32\x17.tallymq.v1.Participant\x12,\n\x0b\x63oordinator\x18\x02 \x01(\x0b\x32\x17.tallymq.v1.Coordinator\x12\x16\n\x0eproducer_group\x18\x03 \x01(\t\x12\x11\n\tprincipal\x18\x04 \x01(\t\"F\n\x0fResolutionReply\x12\x12\n\nrequest_id\x18\x01 \x01(\x04\x12\x10\n\x08outcomes\x18\x02 \x03(\r\x12\r\n\x05shard\x18\x03 \x01(\r*\xb4\x01\n\x0bPartOutcome\x12\x1c\n\x18PART_OUTCOME_UNSPECIFIED\x10\x00\x12\x18\n\x14PART_OUTCOME_DECIDED\x10\x04\x12\x18\n\x14PART_OUTCOME_REFUSED\x10\x05\x12\x19\n\x15PART_OUTCOME_IN_DOUBT\x10\x06\x12\x1a\n\x16PART_OUTCOME_COMMITTED\x10\x07\x12\x1c\n\x18PART_OUTCOME_ROLLED_BACK\x10\x08*a\n\x07Outcome\x12\x17\n\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x14\n\x10OUTCOME_ANSWERED\x10\x01\x12\x10\n\x0cOUTCOME_GONE\x10\x02\x12\x15\n\x11OUTCOME_DISMISSED\x10\x03\x42*Z(tallymq.example/tallymq/internal/relayv1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19tallymq/proto/relay.proto\x12\x10tallymq.relay.v1\x1a\x1dtallymq/proto/messaging.proto\"\xfb\x03\n\x05Relay\x12;\n\x0fsession_changes\x18\x01 \x01(\x0b\x32 .tallymq.relay.v1.SessionChangesH\x00\x12.\n\x08question\x18\x02 \x01(\x0b\x32\x1a.tallymq.relay.v1.QuestionH\x00\x12(\n\x05reply\x18\x03 \x01(\x0b\x32\x17.tallymq.relay.v1.ReplyH\x00\x12\x41\n\x12resolution_request\x18\x04 \x01(\x0b\x32#.tallymq.relay.v1.ResolutionRequestH\x00\x12=\n\x10resolution_reply\x18\x05 \x01(\x0b\x32!.tallymq.relay.v1.ResolutionReplyH\x00\x12(\n\x05leads\x18\x06 \x01(\x0b\x32\x17.tallymq.relay.v1.LeadsH\x00\x12(\n\x05query\x18\x07 \x01(\x0b\x32\x17.tallymq.relay.v1.QueryH\x00\x12\x33\n\x0bquery_reply\x18\x08 \x01(\x0b\x32\x1c.tallymq.relay.v1.QueryReplyH\x00\x12\x13\n\tforwarded\x18\t \x01(\x0cH\x00\x12\x33\n\x0blink_report\x18\n \x01(\x0b\x32\x1c.tallymq.relay.v1.LinkReportH\x00\x42\x06\n\x04what\"%\n\nLinkReport\x12\x17\n\x0f\x63onnected_nodes\x18\x01 \x03(\t\"+\n\x05Leads\x12\"\n\x03led\x18\x01 \x03(\x0b\x32\x15.tallymq.relay.v1.Led\"\"\n\x03Led\x12\r\n\x05shard\x18\x01 \x01(\r\x12\x0c\n\x04term\x18\x02 \x01(\x04\"J\n\x05Query\x12\r\n\x05query\x18\x01 \x01(\x06\x12\r\n\x05shard\x18\x02 \x01(\r\x12\x10\n\x08question\x18\x03 \x01(\t\x12\x11\n\targuments\x18\x04 \x01(\x0c\"Y\n\nQueryReply\x12\r\n\x05query\x18\x01 \x01(\x06\x12\x10\n\x06\x61nswer\x18\x02 \x01(\x0cH\x00\x12\x0f\n\x05\x65rror\x18\x03 \x01(\tH\x00\x12\x0e\n\x06\x64\x65tail\x18\x04 \x01(\tB\t\n\x07outcome\"`\n\x0eSessionChanges\x12\x14\n\x0creplaces_all\x18\x01 \x01(\x08\x12(\n\x06opened\x18\x02 \x03(\x0b\x32\x18.tallymq.relay.v1.Opened\x12\x0e\n\x06\x63losed\x18\x03 \x03(\x04\"\xa2\x01\n\x06Opened\x12\x0f\n\x07session\x18\x01 \x01(\x04\x12\x16\n\x0eproducer_group\x18\x02 \x01(\t\x12\x11\n\tprincipal\x18\x03 \x01(\t\x12\x10\n\x08instance\x18\x04 \x01(\x06\x12\x15\n\rwants_records\x18\x05 \x01(\x08\x12\x0e\n\x06\x63lient\x18\x06 \x01(\t\x12\x12\n\nchecks_max\x18\x07 \x01(\r\x12\x0f\n\x07is_poll\x18\x08 \x01(\x08\"<\n\x08Question\x12\x10\n\x08question\x18\x01 \x01(\x04\x12\x0f\n\x07session\x18\x02 \x01(\x04\x12\r\n\x05\x63heck\x18\x03 \x01(\x0c\"r\n\x05Reply\x12\x10\n\x08question\x18\x01 \x01(\x04\x12*\n\x07outcome\x18\x02 \x01(\x0e\x32\x19.tallymq.relay.v1.Outcome\x12\x13\n\x0b\x63ommit_bits\x18\x03 \x01(\x0c\x12\x16\n\x0eroll_back_bits\x18\x04 \x01(\x0c\"\xa0\x01\n\x11ResolutionRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\x04\x12\r\n\x05shard\x18\x02 \x01(\r\x12\x30\n\x07resolve\x18\x03 \x01(\x0b\x32\x1d.tallymq.relay.v1.ResolutionsH\x00\x12.\n\x07inquire\x18\x04 \x01(\x0b\x32\x1b.tallymq.relay.v1.QuestionsH\x00\x42\x06\n\x04what\"@\n\x0bResolutions\x12\x31\n\x0bresolutions\x18\x01 \x03(\x0b\x32\x1c.tallymq.relay.v1.Resolution\"\x93\x01\n\nResolution\x12\r\n\x05index\x18\x01 \x01(\x04\x12\r\n\x05\x62\x61tch\x18\x02 \x01(\r\x12,\n\x0b\x63oordinator\x18\x03 \x01(\x0b\x32\x17.tallymq.v1.Coordinator\x12\x16\n\x0eproducer_group\x18\x04 \x01(\t\x12\x11\n\tprincipal\x18\x05 \x01(\t\x12\x0e\n\x06\x63ommit\x18\x06 \x01(\x08\"9\n\tQuestions\x12,\n\tquestions\x18\x01 \x03(\x0b\x32\x19.tallymq.relay.v1.Inquiry\"\x90\x01\n\x07Inquiry\x12,\n\x0bparticipant\x18\x01 \x01(\x0b\x32\x17.tallymq.v1.Participant\x12,\n\x0b\x63oordinator\x18\x02 \x01(\x0b\x32\x17.tallymq.v1.Coordinator\x12\x16\n\x0eproducer_group\x18\x03 \x01(\t\x12\x11\n\tprincipal\x18\x04 \x01(\t\"F\n\x0fResolutionReply\x12\x12\n\nrequest_id\x18\x01 \x01(\x04\x12\x10\n\x08outcomes\x18\x02 \x03(\r\x12\r\n\x05shard\x18\x03 \x01(\r*\xb4\x01\n\x0bPartOutcome\x12\x1c\n\x18PART_OUTCOME_UNSPECIFIED\x10\x00\x12\x18\n\x14PART_OUTCOME_DECIDED\x10\x04\x12\x18\n\x14PART_OUTCOME_REFUSED\x10\x05\x12\x19\n\x15PART_OUTCOME_IN_DOUBT\x10\x06\x12\x1a\n\x16PART_OUTCOME_COMMITTED\x10\x07\x12\x1c\n\x18PART_OUTCOME_ROLLED_BACK\x10\x08*a\n\x07Outcome\x12\x17\n\x13OUTCOME_UNSPECIFIED\x10\x00\x12\x14\n\x10OUTCOME_ANSWERED\x10\x01\x12\x10\n\x0cOUTCOME_GONE\x10\x02\x12\x15\n\x11OUTCOME_DISMISSED\x10\x03\x42*Z(tallymq.example/tallymq/internal/relayv1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -23,38 +23,40 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'tallymq.proto.relay_pb2', _
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'Z(tallymq.example/tallymq/internal/relayv1'
-  _globals['_PARTOUTCOME']._serialized_start=1882
-  _globals['_PARTOUTCOME']._serialized_end=2062
-  _globals['_OUTCOME']._serialized_start=2064
-  _globals['_OUTCOME']._serialized_end=2161
+  _globals['_PARTOUTCOME']._serialized_start=1974
+  _globals['_PARTOUTCOME']._serialized_end=2154
+  _globals['_OUTCOME']._serialized_start=2156
+  _globals['_OUTCOME']._serialized_end=2253
   _globals['_RELAY']._serialized_start=79
-  _globals['_RELAY']._serialized_end=533
-  _globals['_LEADS']._serialized_start=535
-  _globals['_LEADS']._serialized_end=578
-  _globals['_LED']._serialized_start=580
-  _globals['_LED']._serialized_end=614
-  _globals['_QUERY']._serialized_start=616
-  _globals['_QUERY']._serialized_end=690
-  _globals['_QUERYREPLY']._serialized_start=692
-  _globals['_QUERYREPLY']._serialized_end=781
-  _globals['_SESSIONCHANGES']._serialized_start=783
-  _globals['_SESSIONCHANGES']._serialized_end=879
-  _globals['_OPENED']._serialized_start=882
-  _globals['_OPENED']._serialized_end=1044
-  _globals['_QUESTION']._serialized_start=1046
-  _globals['_QUESTION']._serialized_end=1106
-  _globals['_REPLY']._serialized_start=1108
-  _globals['_REPLY']._serialized_end=1222
-  _globals['_RESOLUTIONREQUEST']._serialized_start=1225
-  _globals['_RESOLUTIONREQUEST']._serialized_end=1385
-  _globals['_RESOLUTIONS']._serialized_start=1387
-  _globals['_RESOLUTIONS']._serialized_end=1451
-  _globals['_RESOLUTION']._serialized_start=1454
-  _globals['_RESOLUTION']._serialized_end=1601
-  _globals['_QUESTIONS']._serialized_start=1603
-  _globals['_QUESTIONS']._serialized_end=1660
-  _globals['_INQUIRY']._serialized_start=1663
-  _globals['_INQUIRY']._serialized_end=1807
-  _globals['_RESOLUTIONREPLY']._serialized_start=1809
-  _globals['_RESOLUTIONREPLY']._serialized_end=1879
+  _globals['_RELAY']._serialized_end=586
+  _globals['_LINKREPORT']._serialized_start=588
+  _globals['_LINKREPORT']._serialized_end=625
+  _globals['_LEADS']._serialized_start=627
+  _globals['_LEADS']._serialized_end=670
+  _globals['_LED']._serialized_start=672
+  _globals['_LED']._serialized_end=706
+  _globals['_QUERY']._serialized_start=708
+  _globals['_QUERY']._serialized_end=782
+  _globals['_QUERYREPLY']._serialized_start=784
+  _globals['_QUERYREPLY']._serialized_end=873
+  _globals['_SESSIONCHANGES']._serialized_start=875
+  _globals['_SESSIONCHANGES']._serialized_end=971
+  _globals['_OPENED']._serialized_start=974
+  _globals['_OPENED']._serialized_end=1136
+  _globals['_QUESTION']._serialized_start=1138
+  _globals['_QUESTION']._serialized_end=1198
+  _globals['_REPLY']._serialized_start=1200
+  _globals['_REPLY']._serialized_end=1314
+  _globals['_RESOLUTIONREQUEST']._serialized_start=1317
+  _globals['_RESOLUTIONREQUEST']._serialized_end=1477
+  _globals['_RESOLUTIONS']._serialized_start=1479
+  _globals['_RESOLUTIONS']._serialized_end=1543
+  _globals['_RESOLUTION']._serialized_start=1546
+  _globals['_RESOLUTION']._serialized_end=1693
+  _globals['_QUESTIONS']._serialized_start=1695
+  _globals['_QUESTIONS']._serialized_end=1752
+  _globals['_INQUIRY']._serialized_start=1755
+  _globals['_INQUIRY']._serialized_end=1899
+  _globals['_RESOLUTIONREPLY']._serialized_start=1901
+  _globals['_RESOLUTIONREPLY']._serialized_end=1971
 # @@protoc_insertion_point(module_scope)

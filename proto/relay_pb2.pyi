@@ -34,7 +34,7 @@ OUTCOME_GONE: Outcome
 OUTCOME_DISMISSED: Outcome
 
 class Relay(_message.Message):
-    __slots__ = ("session_changes", "question", "reply", "resolution_request", "resolution_reply", "leads", "query", "query_reply", "forwarded")
+    __slots__ = ("session_changes", "question", "reply", "resolution_request", "resolution_reply", "leads", "query", "query_reply", "forwarded", "link_report")
     SESSION_CHANGES_FIELD_NUMBER: _ClassVar[int]
     QUESTION_FIELD_NUMBER: _ClassVar[int]
     REPLY_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +44,7 @@ class Relay(_message.Message):
     QUERY_FIELD_NUMBER: _ClassVar[int]
     QUERY_REPLY_FIELD_NUMBER: _ClassVar[int]
     FORWARDED_FIELD_NUMBER: _ClassVar[int]
+    LINK_REPORT_FIELD_NUMBER: _ClassVar[int]
     session_changes: SessionChanges
     question: Question
     reply: Reply
@@ -53,7 +54,14 @@ class Relay(_message.Message):
     query: Query
     query_reply: QueryReply
     forwarded: bytes
-    def __init__(self, session_changes: _Optional[_Union[SessionChanges, _Mapping]] = ..., question: _Optional[_Union[Question, _Mapping]] = ..., reply: _Optional[_Union[Reply, _Mapping]] = ..., resolution_request: _Optional[_Union[ResolutionRequest, _Mapping]] = ..., resolution_reply: _Optional[_Union[ResolutionReply, _Mapping]] = ..., leads: _Optional[_Union[Leads, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., query_reply: _Optional[_Union[QueryReply, _Mapping]] = ..., forwarded: _Optional[bytes] = ...) -> None: ...
+    link_report: LinkReport
+    def __init__(self, session_changes: _Optional[_Union[SessionChanges, _Mapping]] = ..., question: _Optional[_Union[Question, _Mapping]] = ..., reply: _Optional[_Union[Reply, _Mapping]] = ..., resolution_request: _Optional[_Union[ResolutionRequest, _Mapping]] = ..., resolution_reply: _Optional[_Union[ResolutionReply, _Mapping]] = ..., leads: _Optional[_Union[Leads, _Mapping]] = ..., query: _Optional[_Union[Query, _Mapping]] = ..., query_reply: _Optional[_Union[QueryReply, _Mapping]] = ..., forwarded: _Optional[bytes] = ..., link_report: _Optional[_Union[LinkReport, _Mapping]] = ...) -> None: ...
+
+class LinkReport(_message.Message):
+    __slots__ = ("connected_nodes",)
+    CONNECTED_NODES_FIELD_NUMBER: _ClassVar[int]
+    connected_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, connected_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Leads(_message.Message):
     __slots__ = ("led",)

@@ -102,6 +102,8 @@ class LeaderBalancer:
         # A leaving node would give the leadership away again.
         staying = {info.name for info in lookup.nodes(self._cluster.metadata.view) if info.stage is NodeStage.JOINED}
         nodes = (stable & staying).difference(self._node_cooldowns, self._cluster.layout.drained)
+        # So would a node with a cut link, and the shard's messages would wait meanwhile.
+        nodes -= self._cluster.links.unsteady(self._cluster.now_ms())
         await self._transfer_surplus(nodes)
         if not self._cluster.is_fully_replicated:
             await self._pass_surplus_on(nodes.difference(self._node_cooldowns))

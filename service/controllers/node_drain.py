@@ -1,4 +1,8 @@
-"""Keeps a drained node from leading. It still votes and may win an election, so it hands over whatever it gains."""
+"""Keeps a node from leading while it is drained, or one of its links is cut.
+
+It still votes and may win an election, so it hands over whatever it gains. Raft itself tolerates a cut link, but calls
+and the decisions of cross-shard transactions take one hop to a leader, so every node must reach every leader.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +21,7 @@ log = structlog.get_logger("tallymq.service.controllers.node_drain")
 
 
 class NodeDrain:
-    """Transfers this node's leaderships while it is drained. It keeps a shard that no other node can take."""
+    """Transfers this node's leaderships while it should not lead. It keeps a shard that no other node can take."""
 
     def __init__(self, cluster: Cluster, *, has_ca_key: bool) -> None:
         self._cluster = cluster
@@ -26,7 +30,8 @@ class NodeDrain:
 
     async def _transfer_all(self) -> None:
         cluster = self._cluster
-        if cluster.node not in cluster.layout.drained or not (led := cluster.led()):
+        should_lead = cluster.node not in cluster.layout.drained and not cluster.links.cut_from(cluster.node)
+        if should_lead or not (led := cluster.led()):
             return
         leading = Counter(shard.leader for shard in cluster.shards.values())
         chosen = successors({shard.number: self._candidates(shard) for shard in led}, leading)
@@ -38,6 +43,9 @@ class NodeDrain:
         peers = shard.peer_progress()
         unfit = {peer.member for peer in peers if peer.lacks_space or peer.has_backlog or peer.has_slow_disk}
         fit = cluster.host.connected_peers().difference(unfit, cluster.layout.drained)
+        if cluster.node not in cluster.layout.drained:
+            # Only a node with all links serves better than this one. Any other would pass the shard on, or back.
+            fit &= cluster.links.fully_linked
         if shard is cluster.metadata and self.has_ca_key:
             running = lookup.running_operation(shard.view)
             if running is not None and running.waits_for:

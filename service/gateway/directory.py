@@ -16,6 +16,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.codec import Signature
 from tallymq.service.core.forwarding.rpc import Rpc
+from tallymq.service.core.leaderless import ELECTION_WAIT_MS
 from tallymq.service.core.routing import find_route
 from tallymq.service.core.signals import Signal
 from tallymq.service.core.tasks import wait_up_to
@@ -39,6 +40,8 @@ class RouteUpdate(Struct, frozen=True):
     route: Route
     stale_topics: list[str]
     revocations: Revocations = field(default_factory=Revocations)
+    is_partial: bool = False
+    """Whether the sender has a cut link, and so may not know every leader."""
 
 
 class RouteSource:
@@ -53,7 +56,10 @@ class RouteSource:
             raise Refused(Error.OUT_OF_RANGE, f"{len(versions)} topics, at most {TOPICS_MAX} are allowed")
         if wait and not self._stale(versions):
             await wait_up_to(POLL_S, self._cluster.wait_for_route_change())
-        return RouteUpdate(await find_route(self._cluster, ()), self._stale(versions), self._cluster.revocations)
+        cluster = self._cluster
+        route = await find_route(cluster, ())
+        is_partial = bool(cluster.links.cut_from(cluster.node))
+        return RouteUpdate(route, self._stale(versions), cluster.revocations, is_partial)
 
     def _stale(self, versions: Mapping[str, int]) -> list[str]:
         found = {name: self._cluster.find_topic(name) for name in versions}
@@ -81,6 +87,10 @@ class GatewayDirectory:
         """What failed calls have said since the last route. It steers calls, but does not affect health."""
         self._failed: set[str] = set()
         """The nodes that have failed a poll since the last answer."""
+        self._unlinked_s: dict[str, float] = {}
+        """Since when the routes have named each leader that has no link."""
+        self._is_partial = False
+        """Whether the last answer came from a node with a cut link."""
         self._rpc = rpc
         self._on_nodes = on_nodes
         self._epoch = 0
@@ -98,6 +108,12 @@ class GatewayDirectory:
         """Return a shard's leader, or "" if it is unknown or has no link."""
         leader = self._redirects.get(shard, self.leaders.get(shard, ""))
         return leader if leader in self._rpc.peers() else ""
+
+    def cut_off_shards(self, shards: Collection[int]) -> list[int]:
+        """Go by the leaders that have outlasted an election without a link. A dead one would have been replaced."""
+        before_s = time.monotonic() - ELECTION_WAIT_MS / 1_000
+        unlinked = {node for node, since_s in self._unlinked_s.items() if since_s <= before_s}
+        return [shard for shard in shards if self.leaders.get(shard) in unlinked and not self.leader(shard)]
 
     def route(self) -> Route | None:
         """Return the route of the last poll, if that is recent."""
@@ -130,12 +146,14 @@ class GatewayDirectory:
     def learn(self, route: Route, node: str = "") -> None:
         """Cache the leaders, the topics and the time of a route. `node` is its sender, if that is known."""
         leaders = {each.shard: each.leader for each in route.shards}
-        if not leaders.get(METADATA_SHARD):
-            # The sender may be cut off from a healthy majority, so leaders that can speak for themselves are kept.
+        if self._is_partial or not leaders.get(METADATA_SHARD):
+            # The sender may be cut off from healthy leaders, so those that can speak for themselves are kept.
             kept = {shard: last for shard, last in self.leaders.items() if last != node and last not in self._failed}
             leaders |= {shard: last for shard, last in kept.items() if not leaders.get(shard)}
         changed = [shard for shard, leader in leaders.items() if leader and leader != self.leaders.get(shard)]
         self.leaders = leaders
+        unlinked = set(leaders.values()).difference(self._rpc.peers(), [""])
+        self._unlinked_s = {leader: self._unlinked_s.get(leader, time.monotonic()) for leader in unlinked}
         self._redirects.clear()
         for shard in changed:
             self.leader_changed(shard)
@@ -155,13 +173,13 @@ class GatewayDirectory:
             self._redirects[shard] = leader
 
     async def run(self) -> None:
-        """Poll until cancelled. The metadata shard's leader knows best; without it, the nodes take turns."""
+        """Poll until cancelled. The metadata shard's leader knows best; if it fails or is cut off, nodes take turns."""
         node = ""
         while True:
             if peers := self._rpc.peers():
                 # A failed poll may have used up most of FRESH_S, so the next one goes elsewhere and does not wait.
                 following = peers[(peers.index(node) + 1) % len(peers)] if node in peers else peers[0]
-                node = following if self._failed else self.leader(METADATA_SHARD) or following
+                node = following if self._failed or self._is_partial else self.leader(METADATA_SHARD) or following
                 try:
                     async with asyncio.timeout(ANSWER_S):
                         await self._poll(node)
@@ -175,6 +193,7 @@ class GatewayDirectory:
         update: RouteUpdate = await self._rpc.call(node, METHOD, POLL, versions, self.is_fresh and not self._failed)
         self._polled_s = time.monotonic()
         self._polled_route = update.route
+        self._is_partial = update.is_partial
         self.revoked(update.revocations)
         self.learn(update.route, node)
         for name in update.stale_topics:

@@ -10,6 +10,7 @@ from tallymq.service.core.errors import Refused
 from tallymq.service.core.forwarding.rpc import Rpc
 from tallymq.service.core.transactions.check_forwarder import CheckForwarder
 from tallymq.service.fronts.grpc.fields import RECEIVE_BYTES_MAX, decode
+from tallymq.service.peers.link_reports import LinkReports
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
 
@@ -20,6 +21,7 @@ def dispatch_peer_message(
     forwarder: CheckForwarder,
     resolution_rpc: ResolutionRpc,
     remote_shards: RemoteShards,
+    link_reports: LinkReports,
     rpc: Rpc,
     node: str,
     payload: bytes | memoryview,
@@ -32,6 +34,8 @@ def dispatch_peer_message(
         message = decode(relay_pb2.Relay, bytes(payload), bytes_max=RECEIVE_BYTES_MAX)
         if message.HasField("forwarded"):
             rpc.received(node, message.forwarded)
+        elif message.HasField("link_report"):
+            link_reports.on_report(node, message.link_report)
         else:
             _dispatch(node, message, forwarder, resolution_rpc, remote_shards)
     except (DecodeError, Refused) as error:

@@ -40,6 +40,7 @@ from tallymq.service.features import admin_handlers
 from tallymq.service.features.interface import Node
 from tallymq.service.gateway.acceptor import GatewayAcceptor
 from tallymq.service.observability.metrics import Metrics
+from tallymq.service.peers.link_reports import LinkReports
 from tallymq.service.peers.remote_shards import RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
 from tallymq.service.server.access import Access
@@ -96,11 +97,17 @@ class Parts:
         self.data = data = DataPath(cluster, settings, metrics, random, events)
         events.peer_connected.subscribe(rpc.connected, remote.peer_connected)
         events.peer_disconnected.subscribe(rpc.disconnected, remote.peer_disconnected)
-        events.peer_message.subscribe(partial(dispatch_peer_message, data.checks.forwarder, resolution, remote, rpc))
+        self.link_reports = links = LinkReports(cluster)
+        events.peer_connected.subscribe(links.peer_changed)
+        events.peer_disconnected.subscribe(links.peer_changed)
+        receivers = data.checks.forwarder, resolution, remote, links, rpc
+        events.peer_message.subscribe(partial(dispatch_peer_message, *receivers))
         self.broker, self.core = broker, core = self._build_core(settings, metrics, random)
         self.gateways = GatewayAcceptor(settings, cluster, broker, reloader, core.clients.links)
         self.shards = ShardControllers(cluster, settings, core, Resolvers(cluster, resolution, random), events)
         self.nodes = NodeControllers(cluster, settings, random, events)
+        links.link_cut.subscribe(self.nodes.node_drain.alarm.ring)
+        events.metadata_changed.subscribe(lambda _: links.alarm.ring())
         self.monitors = Monitors(cluster, settings, core, data, self.shards)
         self.admin = self._build_admin(settings, reloader, authority)
         accounts = self.admin.tenants.accounts
@@ -120,6 +127,7 @@ class Parts:
             access.verifier,
             Step(self._connect_peers, rpc.close),
             Step(remote.start, remote.close),
+            links.alarm,
             Step(stop=data.admission.stop),
             Step(stop=core.forwarding.close),
             access.policy_keeper,

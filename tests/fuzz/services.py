@@ -24,6 +24,7 @@ from tallymq.service.core.transactions.producers import OpenCheck, Producers
 from tallymq.service.core.transactions.resolution_codec import DECIDED, ResolutionRequest, request_message
 from tallymq.service.core.transactions.sessions import Session, Sessions
 from tallymq.service.observability.metrics import Metrics
+from tallymq.service.peers.link_reports import LinkReports
 from tallymq.service.peers.remote_shards import QueryCodec, RemoteShards
 from tallymq.service.peers.resolution_rpc import ResolutionRpc
 from tallymq.service.server import wiring
@@ -95,6 +96,7 @@ class _Node:
         self.remote_shards = RemoteShards(cluster, (), random)
         self.remote_shards._queries = {WIRE_NAMES[each.function]: each for each in QUERIES}
         self.remote_shards._wire_names = WIRE_NAMES
+        self.link_reports = LinkReports(cluster)
         producers = Producers(lambda: 0.0)
         self.checks = Checks(
             cluster,
@@ -134,7 +136,8 @@ class _Node:
 
     def receive(self, message: bytes) -> None:
         """Handle a message from the peer."""
-        dispatch_peer_message(self.checks.forwarder, self.rpc, self.remote_shards, self.forwarded, PEER, message)
+        receivers = self.checks.forwarder, self.rpc, self.remote_shards, self.link_reports, self.forwarded
+        dispatch_peer_message(*receivers, PEER, message)
 
     async def end(self) -> None:
         """Wait for all work that the message triggered, then close the service."""
@@ -202,6 +205,7 @@ def service_seeds() -> list[bytes]:
             )
         ),
         relay_pb2.Relay(leads=relay_pb2.Leads(led=[relay_pb2.Led(shard=AWAY, term=3)])),
+        relay_pb2.Relay(link_report=relay_pb2.LinkReport(connected_nodes=["node-1"])),
         relay_pb2.Relay(query_reply=relay_pb2.QueryReply(query=query.query, answer=b'[["node-2"],[],true]')),
     ]
     rpc: list[tuple[int, ResolutionRequest]] = [(HERE, RESOLVE), (HOME, INQUIRE)]

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from tallymq.proto.broker_logic.model import NodeAddress
 from tallymq.raftlog.errors import NotLeader, OutcomeUnknown
 from tallymq.raftlog.membership import Membership
 from tallymq.raftlog.settings import Member
@@ -35,13 +36,16 @@ class Host:
 
     def __init__(self, node: "Node") -> None:
         self._node = node
+        self.sees_peers = False
 
     @property
     def shards(self) -> Mapping[int, Handle]:
         return self._node.handles
 
     def connected_peers(self) -> frozenset[str]:
-        return frozenset()
+        return self._node.world.network.connected(self._node.name) if self.sees_peers else frozenset()
+
+    service_peers = connected_peers
 
     def membership(self, shard: int) -> Membership:
         return self._node.members[shard].membership
@@ -84,6 +88,13 @@ class Service:
         self.admin, self.consumers = Admin(parts.core, parts.broker.call), parts.data.consumers
         self.broker, self.cluster = parts.broker, self._cluster
         self._reconcile = parts.shards.reconcile
+
+    def watch_links(self, members: Sequence[str]) -> None:
+        """Start the reports of links, and the controller that moves leaders away from a cut one."""
+        self.host.sees_peers = True
+        self._cluster.set_nodes([NodeAddress(name, "", "") for name in members])
+        self._parts.link_reports.alarm.start()
+        self._parts.nodes.node_drain.alarm.start()
 
     def metadata_changed(self, changed: MetadataChanged) -> None:
         """Reconcile the shards with the changed metadata."""

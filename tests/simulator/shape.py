@@ -13,6 +13,9 @@ HEARTBEAT_MS = (150, 300, 500)
 THINK_US = (600_000, 1_500_000, 3_000_000)
 """How long the clients of a run pause between two steps, on average."""
 
+SILENCES = ("cut link", "one-way cut", "silent machine", "no peers")
+"""The faults under which a run demands progress. See `silence.py`."""
+
 CONSENSUS = ConsensusSettings(heartbeat_ms=150, election_ms_min=600, election_ms_max=1200)
 
 
@@ -60,6 +63,8 @@ class Shape:
     """Whether nodes are CPU-contended, so that leaders defer followers that the quorum does not need."""
     merges_heartbeats: bool = False
     """Whether idle shards share heartbeat frames. Node d, if any, stands for an older version without them."""
+    silence: str = ""
+    """One of `SILENCES` that begins at the end of the run and is never healed, or "" for none."""
     lies: bool = False
     """A negative control: syncs do nothing."""
 
@@ -178,6 +183,7 @@ def draw_shape(seed: int) -> Shape:
     shape = replace(shape, grows=Random(f"growth {seed}").random() < 0.2)
     shape = replace(shape, resets=Random(f"resets {seed}").random() < 0.25)
     shape = replace(shape, merges_heartbeats=Random(f"heartbeats {seed}").random() < 0.75)
+    shape = replace(shape, silence=Random(f"silence {seed}").choice(SILENCES))
     return _draw_listeners(
         seed, _draw_replication_factor(seed, _draw_cpu_contention(seed, replace(shape, gives_up=gives_up)))
     )

@@ -38,8 +38,8 @@ PROBES = 24
 
 
 def short_run(seed: int, chaos_s: int = 12) -> Report:
-    """Run a seed of the long runs with a shortened fault phase. `test_growth.py` covers growing topics."""
-    shape = replace(draw_shape(seed), chaos_us=chaos_s * SECOND_US, grows=False)
+    """Run a seed of the long runs with a shortened fault phase. Other files cover growth and silence."""
+    shape = replace(draw_shape(seed), chaos_us=chaos_s * SECOND_US, grows=False, silence="")
     return run_with(seed, shape, [fault for fault in draw_faults(seed, shape) if fault.at_us < shape.chaos_us])
 
 

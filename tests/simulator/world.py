@@ -28,6 +28,7 @@ from tests.simulator.redrive import start_redrive
 from tests.simulator.resets import Resetter
 from tests.simulator.roster import Roster
 from tests.simulator.shape import SECOND_US, Fault, Shape, names_of
+from tests.simulator.silence import Silence
 from tests.simulator.timeline import Timeline
 from tests.simulator.watch import Violation, Watch
 from tests.workloads.checker import check
@@ -171,6 +172,8 @@ class World(Timeline):
         self._look_for_leftovers()
         self._look_who_leads()
         self._compare()
+        if self.shape.silence:
+            Silence(self).demand_progress(self.shape.silence)
 
     def start_nodes(self) -> None:
         """Start all nodes."""

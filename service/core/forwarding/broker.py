@@ -45,6 +45,7 @@ from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.consume.rotations import Rotations
 from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Error, Refused, clipped
+from tallymq.service.core.forwarding.cut_off import CutOffShards
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.lost_fetches import LostFetches
 from tallymq.service.core.forwarding.poller import SLOW_S, Poller, Waiter
@@ -133,6 +134,7 @@ class ForwardingBroker:
         """Principals with their credentials, each with a topic whose route a node has given it."""
         self._pollers: dict[object, Poller] = {}
         self.rotations = Rotations()
+        self.cut_off = CutOffShards(directory)
         self._tasks = Tasks(lambda error: log.error("forwarding task failed", exc_info=error))
         self.lost_fetches = LostFetches(call, self.release_ranges_soon, self._tasks, random)
         directory.leader_changed.subscribe(self._leader_changed)

@@ -15,6 +15,8 @@ from tallymq.txn.queries.epoch import epoch_of
 
 FORWARDING_VERSION = 11
 """Nodes that report this state machine version, or a later one, serve forwarded calls."""
+HANDOVER_MS = 3_000
+"""How long the leaders at the ends of a cut link get to transfer their shards before polls report them."""
 
 
 class Directory(Protocol):
@@ -25,6 +27,9 @@ class Directory(Protocol):
 
     def leader(self, shard: int) -> str:
         """Return the name of a shard's leader, or "" if it is unknown."""
+
+    def cut_off_shards(self, shards: Collection[int]) -> list[int]:
+        """Return those of these shards whose leader a lasting fault of this server's links keeps out of reach."""
 
     def route(self) -> Route | None:
         """Return the nodes and the leaders, or None if this server no longer learns of them."""
@@ -68,6 +73,13 @@ class NodeDirectory:
         """Return the leader that the local replica follows, or the one that announced itself."""
         found = self._cluster.shards.get(shard)
         return "" if found is None else found.leader or found.leader_hint.leader
+
+    def cut_off_shards(self, shards: Collection[int]) -> list[int]:
+        """Go by this node's cut links. It cannot tell which shards the node at the other end leads."""
+        if not self._cluster.links.cut_from(self._cluster.node, HANDOVER_MS):
+            return []
+        connected = self.connected_nodes()
+        return [shard for shard in shards if self.leader(shard) not in connected]
 
     def route(self) -> Route | None:
         """Return the local route, unless this node was removed."""

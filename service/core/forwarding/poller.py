@@ -26,6 +26,7 @@ from tallymq.proto.slices import Sliced
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.rotations import Rotations
 from tallymq.service.core.errors import Error, Refused, from_exception, shards_text
+from tallymq.service.core.forwarding.cut_off import CutOffShards
 from tallymq.service.core.forwarding.directory import Directory
 from tallymq.service.core.forwarding.lost_fetches import LostFetches
 from tallymq.service.core.forwarding.router import Router
@@ -53,6 +54,7 @@ class Services(Protocol):
     directory: Directory
     router: Router
     rotations: Rotations
+    cut_off: CutOffShards
     lost_fetches: LostFetches
     draining: Draining
 
@@ -155,6 +157,7 @@ class Poller:
         self._changed.clear()
         topic = await self._services.topic(self._principal, self._options.topic)
         self._shards = set(topic.queue_shards)
+        cut_off = self._services.cut_off.check(self._options.group, self._options.topic, self._shards)
         leaders = self._leaders(topic)
         # Busy callers are served by the first round and never need a watch. It starts before the round that it follows
         # up, so that it sees every message that the round misses.
@@ -170,7 +173,7 @@ class Poller:
                 self._finish(waiter)
         for waiter in waiters:
             if waiter.deadline <= now:
-                self._finish(waiter, error)
+                self._finish(waiter, cut_off or error)
         if is_watched:
             await self._until_changed(topic, leaders)
 

@@ -12,6 +12,7 @@ from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.consume.subscription import SINK_BYTES_MAX, check_credit, stalled_error
 from tallymq.service.core.consume.unsent import STALLED_S
 from tallymq.service.core.errors import Error, Refused, from_exception
+from tallymq.service.core.forwarding.cut_off import CutOff
 from tallymq.service.core.forwarding.poller import RETRY_S, part
 from tallymq.txn.model.commands import LeasedRange
 
@@ -77,7 +78,7 @@ class ForwardedSubscription:
                 refused = from_exception(error)
                 if refused.name == Error.TOPIC_DELETING:
                     self.end(Refused(Error.UNKNOWN_TOPIC, refused.detail))
-                elif refused.name == Error.OVERLOADED or not refused.row.retryable:
+                elif isinstance(refused, CutOff) or refused.name == Error.OVERLOADED or not refused.row.retryable:
                     self.end(refused)
                 await asyncio.sleep(RETRY_S)
             else:

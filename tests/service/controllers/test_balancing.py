@@ -13,6 +13,7 @@ from tallymq.raftlog.membership import ChangeRejection
 from tallymq.raftlog.raft.progress import PeerProgress
 from tallymq.service.controllers import balancing
 from tallymq.service.controllers.balancing import transfer_target
+from tallymq.service.core.links import CUT_MS, STEADY_MS
 from tallymq.txn.model import commands
 from tests.support.nodes import Cluster
 from tests.support.service.bootstrapped import HOUR_MS, begin
@@ -80,6 +81,25 @@ async def test_a_leaving_node_gets_nothing(leading: Running) -> None:
     expires_ms = leading.host.shards[0].clock_ms + HOUR_MS
     await begin(leading, commands.BeginReplace("node-3", "node-3", "", bytes(32), expires_ms, "ops"))
     assert (await look(leading))["node-3"] == 0
+
+
+async def test_the_ends_of_a_cut_link_get_nothing_until_it_has_long_been_repaired(leading: Running) -> None:
+    cluster = leading.node.parts.cluster
+    nodes = frozenset({"node-1", "node-2", "node-3"})
+    # Only one end reports, as when the other runs an older version.
+    cut = {"node-1": nodes, "node-2": frozenset({"node-1"})}
+
+    def cut_until(ago_ms: int) -> None:
+        cluster.links.update(cut, nodes, cluster.now_ms() - ago_ms - CUT_MS)
+        cluster.links.update(cut, nodes, cluster.now_ms() - ago_ms)
+
+    cut_until(0)
+    assert await look(leading) == {"node-1": 4}
+    cluster.links.update({}, nodes, cluster.now_ms())
+    assert await look(leading) == {"node-1": 4}
+    cut_until(STEADY_MS)
+    cluster.links.update({}, nodes, cluster.now_ms())
+    assert sorted((await look(leading)).values()) == [1, 1, 2]
 
 
 async def test_a_lagging_node_or_a_learner_gets_nothing(leading: Running) -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from tallymq.proto.broker_logic.model import Route, ShardLeader
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.gateway import directory as directory_module
 from tallymq.service.gateway.directory import GatewayDirectory, RouteUpdate
 from tests.support.waiting import until
 
@@ -25,7 +26,7 @@ def route(leaders):
     ],
 )
 def test_a_node_without_a_metadata_leader_does_not_hide_the_other_leaders(sender, said, believed):
-    directory = GatewayDirectory(None, print)
+    directory = GatewayDirectory(SimpleNamespace(peers=lambda: list("abc")), print)
     directory.learn(route("abc"))
     directory.learn(route(said), sender)
     assert list(directory.leaders.values()) == believed
@@ -43,7 +44,15 @@ def test_a_failed_call_steers_the_next_calls_but_leaves_the_reported_leaders():
     assert [directory.leader(shard) for shard in range(3)] == list("abc")
 
 
-async def polled(known, answers, count):
+def test_a_leader_without_a_link_counts_as_cut_off_once_an_election_would_have_replaced_it(monkeypatch):
+    directory = GatewayDirectory(SimpleNamespace(peers=lambda: list("ac")), print)
+    directory.learn(route(["a", "b", ""]))
+    assert directory.cut_off_shards(range(3)) == []
+    monkeypatch.setattr(directory_module, "ELECTION_WAIT_MS", 0)
+    assert directory.cut_off_shards(range(3)) == [1]
+
+
+async def polled(known, answers, count, *, is_partial=False):
     """Poll nodes of which only some answer. Return the directory, and each poll's node and whether it may wait."""
     polls = []
 
@@ -51,7 +60,7 @@ async def polled(known, answers, count):
         polls.append((node, arguments[-1]))
         if node not in answers:
             raise Refused(Error.TIMED_OUT)
-        return RouteUpdate(route(answers[node]), [])
+        return RouteUpdate(route(answers[node]), [], is_partial=is_partial)
 
     directory = GatewayDirectory(SimpleNamespace(peers=lambda: list("abc"), call=call), lambda _: None)
     directory.learn(route(known))
@@ -66,6 +75,12 @@ async def test_the_poll_after_a_failed_one_goes_to_another_node_and_does_not_wai
     """Otherwise the answer may come when the route is no longer fresh, and the gateway would fail /health."""
     _, polls = await polled(silent, {other: silent}, 4)
     assert polls[1:] == [(other, False), (silent, True), (other, False)]
+
+
+async def test_nodes_with_cut_links_together_name_every_leader():
+    answers = {"a": ("a", "", "c"), "b": ("", "b", "c"), "c": ("a", "b", "")}
+    directory, _ = await polled("a", answers, 2, is_partial=True)
+    assert list(directory.leaders.values()) == list("abc")
 
 
 @pytest.mark.parametrize("answering", ["abc", "bc", "ab", "c"])
