@@ -25,22 +25,29 @@ from tallymq.cli.values import valid_text
 @url_argument
 @click.option("--group", type=valid_text, default="", metavar="NAME", help="Only this producer group's rows.")
 @click.option("--strict", is_flag=True, help="Exit with 8 for warnings too.")
+@click.option("--advice", is_flag=True, help="Include advice in output for programs. Text always has it.")
 @pass_run
-def doctor(run: Run, urls: Sequence[str], group: str, strict: bool) -> None:
+def doctor(run: Run, urls: Sequence[str], group: str, strict: bool, advice: bool) -> None:
     """Check a database for what would lose or hold up messages, and print each fix.
 
-    It changes nothing and needs no server. Connect as the application does. It exits with 8 if it finds an error. The
-    URL may be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list.
+    It changes nothing and needs no server. Connect as the application does. It exits with 8 if it finds an error.
+    Advice never changes the exit code. The URL may be in TALLYMQ_DATABASE_URL instead, which keeps its password out of
+    the process list.
     """
     from tallymq.doctor import examine
 
+    timeout_s = min(TIMEOUT_S_MAX, run.timeout_ms / 1000)
     with database(one_url(urls)) as source:
-        findings = examine(source, group=group, timeout_s=min(TIMEOUT_S_MAX, run.timeout_ms / 1000))
-    if run.printer.for_programs or not findings:
+        # A program may take any element of the list for a problem.
+        findings = examine(source, group=group, timeout_s=timeout_s, advice=advice or not run.printer.for_programs)
+    problems = [each for each in findings if each.level != "advice"]
+    if run.printer.for_programs:
         run.printer.list([*map(item_of, findings)], (), "No problems found.")
     else:
+        if not problems:
+            run.printer.list([], (), "No problems found.")
         for each in findings:
             run.printer.heading(f"{each.level} ({each.check}): {show(each.problem)}")
             run.printer.heading(f"  fix: {show(each.fix)}")
-    if any(strict or each.level == "error" for each in findings):
+    if any(strict or each.level == "error" for each in problems):
         raise click.exceptions.Exit(Exit.DIFFERENT)

@@ -9,19 +9,31 @@ from tallymq._base.settings import check_seconds
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.access import explained, own_source
 from tallymq._db.checker import Checker, Make
-from tallymq.doctor import _backlog, _guard, _lineage, _sequences, _server, _sources, _tables, _vacuum
-from tallymq.doctor._finding import Finding
+from tallymq.doctor import (
+    _backlog,
+    _dead_clients,
+    _guard,
+    _inbox,
+    _lineage,
+    _sequences,
+    _server,
+    _sources,
+    _tables,
+    _vacuum,
+)
+from tallymq.doctor._finding import Finding, Level
 from tallymq.exceptions import TallyError
 from tallymq.relay.database import Database
 
 
-def examine(database: object, *, group: str = "", timeout_s: float = 30.0) -> list[Finding]:
+def examine(database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False) -> list[Finding]:
     """Check a database as `tallymq doctor` does. No broker is needed.
 
     Args:
         database: What a client takes as `checker=`, with the same role: a URL, an engine, a pool or a function.
         group: Look only at this producer group's outbox rows, sagas and checks.
         timeout_s: The time for each check. One that cannot finish is a finding.
+        advice: Also return findings of the level "advice", after the others. A database that works may have some.
 
     Returns:
         The findings, errors first. Empty if all is well.
@@ -37,19 +49,22 @@ def examine(database: object, *, group: str = "", timeout_s: float = 30.0) -> li
     # On a thread, because the caller's may run an event loop, as in a notebook.
     thread = DaemonThreads(1, "tallymq-doctor")
     try:
-        examining = examine_async(database, group=group, timeout_s=timeout_s)
+        examining = examine_async(database, group=group, timeout_s=timeout_s, advice=advice)
         return list(thread.submit(asyncio.run, examining).result())
     finally:
         thread.shutdown(wait=False)
 
 
-async def examine_async(database: object, *, group: str = "", timeout_s: float = 30.0) -> list[Finding]:
+async def examine_async(
+    database: object, *, group: str = "", timeout_s: float = 30.0, advice: bool = False
+) -> list[Finding]:
     """Like `examine`, on the running loop, which an async engine or pool needs.
 
     Args:
         database: As in `examine`.
         group: As in `examine`.
         timeout_s: As in `examine`.
+        advice: As in `examine`.
 
     Returns:
         The findings, errors first.
@@ -91,12 +106,12 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         "guard": None,
     }
 
-    async def findings_of(name: str, check: Make[list[Finding]] | None) -> list[Finding]:
+    async def findings_of(name: str, check: Make[list[Finding]] | None, level: Level = "error") -> list[Finding]:
         try:
             return await run(check)
         except TallyError as error:
             fix = "Correct the other findings, or allow more time, and run it again."
-            return [Finding(name, "error", f"This check could not finish. {error.message}", fix)]
+            return [Finding(name, level, f"This check could not finish. {error.message}", fix)]
 
     for name, check in checks.items():
         findings += await findings_of(name, check)
@@ -111,4 +126,7 @@ async def examine_async(database: object, *, group: str = "", timeout_s: float =
         await asyncio.sleep(_sources.WATCH_S)
         lasting = await watched()
     findings += lasting
+    if advice:
+        findings += await findings_of("dead_clients", _dead_clients.locks_kept, "advice")
+        findings += await findings_of("inbox", _inbox.unpruned, "advice")
     return sorted(findings, key=lambda each: each.level != "error")

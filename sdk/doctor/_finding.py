@@ -8,7 +8,7 @@ from typing import Literal
 
 from tallymq._db.steps import Rows, Statement
 
-Level = Literal["error", "warning"]
+Level = Literal["error", "warning", "advice"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,10 +22,13 @@ class Finding:
 
     check: str
     """One of tables, grants, exposure, policies, primary, durability, group, stranded, sagas, sequences, vacuum and
-    guard.
+    guard. Advice has dead_clients or inbox.
     """
     level: Level
-    """An error stops clients or holds up messages now. A warning is a risk, or concerns an optional feature."""
+    """An error stops clients or holds up messages now. A warning is a risk, or concerns an optional feature.
+
+    Advice is about defaults that work, but do harm one day. It is returned only on request.
+    """
     problem: str
     """What was found."""
     fix: str

@@ -1,5 +1,8 @@
 """`tallymq doctor` names each fault of a database, and its fixes work."""
 
+import re
+import time
+
 import pytest
 
 from tallymq import Tally
@@ -7,9 +10,10 @@ from tallymq._base.records import outgoing
 from tallymq._outbox import rows as outbox
 from tallymq.cli.exits import Exit
 from tallymq.databases.schema import table_names
-from tallymq.doctor import _sources, _vacuum, examine, examine_async
+from tallymq.doctor import _inbox, _sources, _vacuum, examine, examine_async
 from tallymq.relay.running import prepare
 from tallymq.relay.table import table_of
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.sdk import adapters
 from tests.support.sdk.checks import SERVERS, run, sql
@@ -241,3 +245,78 @@ def test_the_exit_code_tells_errors_from_warnings(path, bare_cli):
     assert bare_cli("doctor", books.url() + "-missing").code == Exit.USAGE
     ran = bare_cli("doctor", f"postgresql://bank:hunter2@127.0.0.1:{free_port()}/bank")
     assert (ran.code, "hunter2" in ran.err) == (Exit.UNAVAILABLE, False)
+
+
+def advice(url, check):
+    return [each for each in examine(url, advice=True) if each.check == check]
+
+
+@pytest.mark.long
+@on_servers
+def test_the_printed_settings_end_the_advice_on_dead_clients(books):
+    is_mysql = books.dialect == "mysql"
+    (found,) = advice(books.url(), "dead_clients")
+    assert ("PgBouncer" in found.fix) == (not is_mysql)
+    if is_mysql and "sysctl" in found.fix:
+        changes, resets = ["SET GLOBAL wait_timeout = 300"], ["SET GLOBAL wait_timeout = DEFAULT"]
+    else:
+        changes = re.findall(r"(?:SET GLOBAL|ALTER SYSTEM) [^;]+", found.fix)
+        # ALTER SYSTEM would take effect only after a while.
+        changes = [each.replace("ALTER SYSTEM", "ALTER ROLE CURRENT_USER") for each in changes]
+        resets = [re.sub(r"= \d+", "= DEFAULT", each) for each in changes]
+    run(books, sql(*changes))
+    try:
+        assert advice(books.url(), "dead_clients") == []
+    finally:
+        run(books, sql(*resets))
+
+
+@pytest.mark.long
+@on_servers
+def test_the_manuals_query_finds_the_open_transaction_of_a_sender(books, request):
+    is_mysql = books.dialect == "mysql"
+    page = (ROOT / "docs/troubleshooting.md").read_text(encoding="utf-8")
+    (query,) = re.findall(rf"\| {'MySQL, MariaDB' if is_mysql else 'PostgreSQL'} \| `(SELECT .+?)`", page)
+    with request.getfixturevalue("mariadb" if is_mysql else "postgres").connect() as sender:
+        cursor = sender.cursor()
+        cursor.execute("BEGIN")
+        cursor.execute("SELECT CONNECTION_ID()" if is_mysql else "SELECT pg_backend_pid()")
+        (session,) = cursor.fetchone()
+        cursor.execute("DELETE FROM tallymq_txn")
+        assert [row[0] for row in wait_for("the session", lambda: books.ask(query))] == [session]
+
+
+def handled(group, topic, days_ago):
+    created_ms = int((time.time() - days_ago * 86_400) * 1_000)
+    return f"INSERT INTO tallymq_inbox VALUES ('{group}', '{topic:0>32}', '{topic}', 0, 0, {created_ms})"
+
+
+def pruned(group, topic, days_ago):
+    finished_ms = int((time.time() - days_ago * 86_400) * 1_000)
+    return f"INSERT INTO tallymq_pruner VALUES ('{group}', '{topic}', '', 0, {finished_ms})"
+
+
+@pytest.mark.sample(1, rest="long")
+def test_old_inbox_rows_are_found_unless_they_were_pruned_lately(books):
+    rows = [handled("bank", topic, 40) for topic in ("never", "once", "daily")] + [handled("mail", "young", 30)]
+    run(books, sql(*rows, pruned("bank", "once", 40), pruned("bank", "daily", 1)))
+    (found,) = advice(books.url(), "inbox")
+    assert found.problem.endswith("older rows: 'bank' on 'never', 'bank' on 'once'.")
+
+
+@pytest.mark.parametrize("books", ["sqlite"], indirect=True)
+def test_a_large_inbox_is_found_while_its_rows_are_young(books, monkeypatch):
+    monkeypatch.setattr(_inbox, "LARGE_ROWS", 1)
+    run(books, sql(handled("bank", "a", 1), handled("bank", "b", 1), pruned("bank", "b", 1)))
+    (found,) = advice(books.url(), "inbox")
+    assert found.problem.endswith("more than 1 rows: 'bank' on 'a'.")
+
+
+def test_advice_changes_no_exit_code_and_reaches_programs_only_on_request(path, bare_cli):
+    books = adapters.sqlite_bank(path)
+    run(books, sql("PRAGMA journal_mode = WAL", handled("bank", "t", 40)))
+    for_people = bare_cli("doctor", books.url(), "--strict")
+    assert (for_people.code, "advice (inbox)" in for_people.out) == (Exit.OK, True)
+    assert bare_cli("doctor", books.url(), "-o", "json").data == examine(books.url()) == []
+    asked = bare_cli("doctor", books.url(), "--strict", "--advice", "-o", "json")
+    assert (asked.code, [each["level"] for each in asked.data]) == (Exit.OK, ["advice"])
