@@ -700,6 +700,26 @@ class DeleteGroupReply(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class LeaveTopicRequest(_message.Message):
+    __slots__ = ("group", "topic", "dry_run")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    DRY_RUN_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    dry_run: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+
+class LeaveTopicReply(_message.Message):
+    __slots__ = ("unread", "dead_letters", "was_member")
+    UNREAD_FIELD_NUMBER: _ClassVar[int]
+    DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
+    WAS_MEMBER_FIELD_NUMBER: _ClassVar[int]
+    unread: int
+    dead_letters: int
+    was_member: bool
+    def __init__(self, unread: _Optional[int] = ..., dead_letters: _Optional[int] = ..., was_member: bool = ...) -> None: ...
+
 class ListDeadLettersRequest(_message.Message):
     __slots__ = ("group", "topic", "limit")
     GROUP_FIELD_NUMBER: _ClassVar[int]

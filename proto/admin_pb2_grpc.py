@@ -89,6 +89,11 @@ class AdminStub(object):
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteGroupRequest.SerializeToString,
                 response_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteGroupReply.FromString,
                 )
+        self.LeaveTopic = channel.unary_unary(
+                '/tallymq.v1.Admin/LeaveTopic',
+                request_serializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.SerializeToString,
+                response_deserializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.FromString,
+                )
         self.ListUnfinishedMessages = channel.unary_unary(
                 '/tallymq.v1.Admin/ListUnfinishedMessages',
                 request_serializer=tallymq_dot_proto_dot_admin__pb2.ListUnfinishedMessagesRequest.SerializeToString,
@@ -628,6 +633,13 @@ class AdminServicer(object):
 
     def DeleteGroup(self, request, context):
         """Deletes a group.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def LeaveTopic(self, request, context):
+        """Takes a group off one of its topics.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1312,6 +1324,11 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.DeleteGroupRequest.FromString,
                     response_serializer=tallymq_dot_proto_dot_admin__pb2.DeleteGroupReply.SerializeToString,
             ),
+            'LeaveTopic': grpc.unary_unary_rpc_method_handler(
+                    servicer.LeaveTopic,
+                    request_deserializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.FromString,
+                    response_serializer=tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.SerializeToString,
+            ),
             'ListUnfinishedMessages': grpc.unary_unary_rpc_method_handler(
                     servicer.ListUnfinishedMessages,
                     request_deserializer=tallymq_dot_proto_dot_admin__pb2.ListUnfinishedMessagesRequest.FromString,
@@ -1978,6 +1995,23 @@ class Admin(object):
         return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/DeleteGroup',
             tallymq_dot_proto_dot_admin__pb2.DeleteGroupRequest.SerializeToString,
             tallymq_dot_proto_dot_admin__pb2.DeleteGroupReply.FromString,
+            options, channel_credentials,
+            insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
+
+    @staticmethod
+    def LeaveTopic(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(request, target, '/tallymq.v1.Admin/LeaveTopic',
+            tallymq_dot_proto_dot_admin__pb2.LeaveTopicRequest.SerializeToString,
+            tallymq_dot_proto_dot_admin__pb2.LeaveTopicReply.FromString,
             options, channel_credentials,
             insecure, call_credentials, compression, wait_for_ready, timeout, metadata)
 

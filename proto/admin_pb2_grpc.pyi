@@ -72,6 +72,8 @@ class AdminStub:
     """Returns a consumer group and its positions."""
     DeleteGroup: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteGroupRequest, _admin_pb2.DeleteGroupReply]
     """Deletes a group."""
+    LeaveTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.LeaveTopicRequest, _admin_pb2.LeaveTopicReply]
+    """Takes a group off one of its topics."""
     ListUnfinishedMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnfinishedMessagesRequest, _admin_pb2.ListUnfinishedMessagesReply]
     """Lists a group's oldest unfinished messages, with their keys and errors."""
     RetryMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RetryMessagesRequest, _admin_pb2.RetryMessagesReply]
@@ -293,6 +295,8 @@ class AdminAsyncStub(AdminStub):
     """Returns a consumer group and its positions."""
     DeleteGroup: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteGroupRequest, _admin_pb2.DeleteGroupReply]  # type: ignore[assignment]
     """Deletes a group."""
+    LeaveTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.LeaveTopicRequest, _admin_pb2.LeaveTopicReply]  # type: ignore[assignment]
+    """Takes a group off one of its topics."""
     ListUnfinishedMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnfinishedMessagesRequest, _admin_pb2.ListUnfinishedMessagesReply]  # type: ignore[assignment]
     """Lists a group's oldest unfinished messages, with their keys and errors."""
     RetryMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.RetryMessagesRequest, _admin_pb2.RetryMessagesReply]  # type: ignore[assignment]
@@ -583,6 +587,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DeleteGroupReply, _abc.Awaitable[_admin_pb2.DeleteGroupReply]]:
         """Deletes a group."""
+
+    @_abc_1.abstractmethod
+    def LeaveTopic(
+        self,
+        request: _admin_pb2.LeaveTopicRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.LeaveTopicReply, _abc.Awaitable[_admin_pb2.LeaveTopicReply]]:
+        """Takes a group off one of its topics."""
 
     @_abc_1.abstractmethod
     def ListUnfinishedMessages(

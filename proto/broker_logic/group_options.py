@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.errors import Error, Refused
@@ -61,7 +61,8 @@ def check_update(update: UpdateGroup) -> None:
 
 def options_fields(options: tuple[GroupOptions, ...]) -> dict[str, Any]:
     """Return the fields of a `Group` message that hold its options."""
-    messages = {each.topic: _message(each) for each in options if each != GroupOptions(each.topic, holds_messages=True)}
+    shown = [replace(each, holds_messages=False, left_ms=0) for each in options]
+    messages = {each.topic: _message(each) for each in shown if each != GroupOptions(each.topic)}
     return {
         "held_topics": held_topics(options),
         "options": messages.pop("", None),

@@ -19,6 +19,7 @@ in every later format without change, so no data is migrated.
 - 14: spans of purged ids (version 16), whose timer an older version does not know.
 - 15: postponed messages and hourly rates (version 17). An older version would lose the timers, and exceed the rates.
 - 16: the turn of new messages (version 18). An older version would lease other messages than the other replicas.
+- 17: groups that have left a topic (version 19). An older version would keep their cursors, and lose their epochs.
 
 A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 9.
 """
@@ -40,6 +41,7 @@ from tallymq.txn.model.types import (
     MACHINE_VERSION_16,
     MACHINE_VERSION_17,
     MACHINE_VERSION_18,
+    MACHINE_VERSION_19,
 )
 
 LOG = logging.getLogger(__name__)
@@ -54,7 +56,8 @@ SPARSE_LOG_FORMAT = 13
 PURGED_SPANS_FORMAT = 14
 POSTPONING_FORMAT = 15
 TURNS_FORMAT = 16
-STATE_FORMAT_MAX = TURNS_FORMAT
+DEPARTURES_FORMAT = 17
+STATE_FORMAT_MAX = DEPARTURES_FORMAT
 STATE_FORMAT_MIN = STATE_FORMAT
 """The oldest format accepted in a store or a snapshot."""
 _FORMAT_BY_VERSION = {
@@ -66,6 +69,7 @@ _FORMAT_BY_VERSION = {
     MACHINE_VERSION_16: PURGED_SPANS_FORMAT,
     MACHINE_VERSION_17: POSTPONING_FORMAT,
     MACHINE_VERSION_18: TURNS_FORMAT,
+    MACHINE_VERSION_19: DEPARTURES_FORMAT,
 }
 _FORMAT = struct.Struct("<I")
 _WRITES_MAX = 100

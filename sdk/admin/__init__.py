@@ -39,6 +39,7 @@ from tallymq.admin.cluster import (
     StopCheck,
 )
 from tallymq.admin.connections import ClosedConnections, Connection, Connections
+from tallymq.admin.departures import Departure
 from tallymq.admin.erasure import Erasure, NodeErasure
 from tallymq.admin.inboxes import Difference, InboxPruning, Reconciliation, TablePruning, UncheckedRange
 from tallymq.admin.membership import (
@@ -104,6 +105,7 @@ __all__ = [
     "ClosedConnections",
     "Connection",
     "Connections",
+    "Departure",
     "Erasure",
     "NodeErasure",
     "AuthStatus",

@@ -23,12 +23,14 @@ from tallymq.admin import results
 from tallymq.admin._calls import Awaited, Blocking, built, check_count, operation
 from tallymq.admin._group_rates import confirm_hourly_rate, rate_options
 from tallymq.admin._nodes import PAGE
+from tallymq.admin._overrides import warn_of_overrides
 from tallymq.admin.access import AccessOperations
 from tallymq.admin.audit import AuditOperations
 from tallymq.admin.backups import BackupOperations
 from tallymq.admin.browsing import BrowsingOperations
 from tallymq.admin.cluster import ClusterOperations
 from tallymq.admin.connections import ConnectionOperations
+from tallymq.admin.departures import DepartureOperations
 from tallymq.admin.erasure import ErasureOperations
 from tallymq.admin.inboxes import InboxOperations
 from tallymq.admin.membership import MembershipOperations
@@ -67,6 +69,7 @@ class Operations(
     BackupOperations,
     BrowsingOperations,
     ClusterOperations,
+    DepartureOperations,
     InboxOperations,
     MembershipOperations,
     MirrorOperations,
@@ -348,9 +351,11 @@ class Operations(
     ) -> Group:
         """Change the settings of a consumer group that are given, and keep the others.
 
+        A topic's override stays in force whatever the group's own settings are. A warning names such topics.
+
         Args:
             name: The group.
-            topic: Change the settings on this topic only.
+            topic: Change the settings on this topic only. With `retry` or `lease`, that creates an override.
             retry: The retry policy.
             lease: The lease of consumers that ask for none, 1 s to 12 h.
             paused: True stops new deliveries, and False resumes them. Consumers stay connected and can acknowledge.
@@ -386,6 +391,33 @@ class Operations(
             request = pb.UpdateGroupRequest(name=name, topic=topic, settings=changes, options=options)
             return await self._update_group(request, timeout_s)
         return await self._put_group((await self._get_group(name, timeout_s)).group, topic or "", changes, timeout_s)
+
+    @operation
+    async def remove_override(self, group: str, topic: str, *, timeout_s: float | None = None) -> Group:
+        """Remove a group's own retry policy and lease on a topic, if it has any, so that the group's apply there.
+
+        A consumer with `retry=` creates the override again at its next start.
+
+        Args:
+            group: The group.
+            topic: The topic, as in `Group.topic_settings`.
+            timeout_s: Overrides the client's timeout.
+
+        Returns:
+            The group's settings.
+
+        Raises:
+            UnknownGroup: There is no such group.
+
+        Example:
+            tally.admin.remove_override("bank-b", "transfers")
+        """
+        check_name(topic, "Topic")
+        # PutGroup alone would create a group whose name is misspelled.
+        found = (await self._get_group(group, timeout_s)).group
+        if any(each.topic == topic for each in found.topic_settings):
+            found = (await self._call(pb.PutGroupRequest(name=group, topic=topic), pb.PutGroupReply, timeout_s)).group
+        return results.group_of(found)
 
     @operation
     async def list_groups(self, *, timeout_s: float | None = None) -> list[str]:
@@ -566,6 +598,8 @@ class Operations(
                 request.name,
                 request.topic,
             )
+        if not request.topic:
+            warn_of_overrides(reply.group, request.settings)
         return reply
 
     async def _put_group(
@@ -576,7 +610,10 @@ class Operations(
         settings = next((each.settings for each in group.topic_settings if each.topic == topic), defaults)
         settings.MergeFrom(changes)
         request = pb.PutGroupRequest(name=group.name, topic=topic, settings=settings)
-        return results.group_of((await self._call(request, pb.PutGroupReply, timeout_s)).group)
+        reply = await self._call(request, pb.PutGroupReply, timeout_s)
+        if not topic:
+            warn_of_overrides(reply.group, changes)
+        return results.group_of(reply.group)
 
 
 def _group_settings(retry: Retry | None, lease: Duration | None) -> pb.GroupSettings:

@@ -389,6 +389,13 @@ class GroupStatus:
     handler_conflicts: tuple[HandlerConflict, ...] = ()
 
     @property
+    def topics(self) -> tuple[str, ...]:
+        """The topics on which the group has a position, an override or options, sorted."""
+        group = self.group
+        read_topics = {queue.topic for queue in self.queues}
+        return tuple(sorted({*read_topics, *group.held_topics, *group.topic_options, *group.topic_settings}))
+
+    @property
     def lag(self) -> int:
         """The lag on all queues."""
         return sum(queue.lag for queue in self.queues)

@@ -1,7 +1,8 @@
-"""`tallymq group`: create, update, pause, resume, reset, list, show, unfinished, retry, delete, dead-letters."""
+"""`tallymq group`: the commands for consumer groups. The larger ones have their own modules."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -13,6 +14,7 @@ from tallymq.admin import DeadLetterTrim, GroupSettings, GroupStatus
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
+from tallymq.cli.group_leave import leave
 from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flags, options_item
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.group_unfinished import print_oldest, retry, unfinished
@@ -77,6 +79,7 @@ DELETED_COLUMNS = (
 
 group = Group("group", help="Consumer groups: their settings, positions and dead letters.")
 group.add_command(reset)
+group.add_command(leave)
 group.add_command(unfinished)
 group.add_command(retry)
 
@@ -116,16 +119,39 @@ def _is_unknown_topic(run: Run, topic: str) -> bool:
         "tallymq group update billing --topic orders --tags 'paid || refunded' --where 'amount > 100'",
         "tallymq group update reports --expire-after never",
         "tallymq group update reports --max-rate 500",
+        "tallymq group update accounting --topic transfers --remove-override",
     )
 )
 @click.argument("name", type=valid_text)
 @group_flags
+@click.option("--remove-override", is_flag=True, help="With --topic: use the group's attempts, lease and back-off.")
 @pass_run
-def update(run: Run, /, name: str, **flags: Any) -> None:  # noqa: ANN401 - from click
-    """Change the settings and options of the group NAME that are given."""
-    if all(value is None for flag, value in flags.items() if flag != "topic"):
+def update(run: Run, /, name: str, remove_override: bool, **flags: Any) -> None:  # noqa: ANN401 - from click
+    """Change the settings and options of the group NAME that are given.
+
+    With --topic, the attempts, lease and back-off become an override for that topic, as a consumer's `retry=` does.
+    Later changes of the whole group do not apply there, until the override is removed.
+    """
+    has_changes = any(value is not None for flag, value in flags.items() if flag != "topic")
+    if remove_override and (has_changes or not flags["topic"]):
+        raise click.UsageError("--remove-override needs --topic, and no other setting or option.")
+    if remove_override:
+        _remove_override(run, name, flags["topic"])
+    elif has_changes:
+        _update(run, name, flags)
+    else:
         raise click.UsageError("Give at least one setting or option to change.")
-    _update(run, name, flags)
+
+
+def _remove_override(run: Run, name: str, topic: str) -> None:
+    before = run.reader.describe_group(required(name, writes=False))
+    if topic in before.group.topic_settings:
+        after = run.writer.remove_override(name, topic)
+        run.printer.say(f"The override on {topic} is removed. A consumer with `retry=` creates it again at its start.")
+    else:
+        after = before.group
+        run.printer.say(f"Group {name} has no override on {topic}.")
+    _print_group(run, replace(before, group=after, settings=None))
 
 
 @group.command(examples=("tallymq group pause accounting", "tallymq group pause accounting --topic transfers"))
@@ -152,8 +178,24 @@ def _update(run: Run, name: str, flags: Item, *, create: bool = False) -> None:
     reply = run.writer.change_group(name, flags, create=create)
     if reply.missing_shards:
         run.printer.say(f"Shard {', '.join(map(str, reply.missing_shards))} gets the change once it has a leader.")
-    run.printer.one({**group_item(reply), **_options_items(reply)}, (*GROUP_COLUMNS, *OPTION_COLUMNS))
-    _print_topic_options(run, reply)
+    _print_group(run, reply)
+
+
+def _print_group(run: Run, found: GroupStatus) -> None:
+    item = {**group_item(found), **_options_items(found), "topic_settings": _topic_settings(found)}
+    run.printer.one(item, (*GROUP_COLUMNS, *OPTION_COLUMNS))
+    _print_topic_options(run, found)
+    _print_topic_settings(run, found)
+
+
+def _topic_settings(found: GroupStatus) -> list[Item]:
+    return [{"topic": topic, **settings_item(each)} for topic, each in found.group.topic_settings.items()]
+
+
+def _print_topic_settings(run: Run, found: GroupStatus) -> None:
+    if overrides := _topic_settings(found):
+        others = {"topic": "(other topics)", **settings_item(found.group.settings)}
+        run.printer.section([*overrides, others], TOPIC_SETTINGS_COLUMNS)
 
 
 def _options_items(found: GroupStatus) -> Item:
@@ -196,18 +238,17 @@ def show(run: Run, name: str) -> None:
     run.say_missing(found.missing_shards)
     item = {**group_item(found), **_options_items(found), "consumers": found.consumers}
     queues = [renamed(item_of(each, lag=each.lag), ack_offset="floor_offset") for each in found.queues]
-    by_topic = [{"topic": topic, **settings_item(each)} for topic, each in found.group.topic_settings.items()]
     default = settings_item(found.group.settings)
     lags = [{"topic": topic, **renamed(item_of(lag), **_LAG_KEYS)} for topic, lag in found.lags.items()]
     resets = [reset_item(each) for each in found.resets]
     if run.printer.for_programs:
         item |= {"resets": resets, "queues": queues, "lags": lags, "missing_shards": [*found.missing_shards]}
         item["handler_conflicts"] = [item_of(each) for each in found.handler_conflicts]
-        run.printer.one({**item, "topic_settings": by_topic, "default_settings": default}, ())
+        run.printer.one({**item, "topic_settings": _topic_settings(found), "default_settings": default}, ())
         return
     run.printer.lines(item, (*GROUP_COLUMNS, *OPTION_COLUMNS, Column("CONSUMERS HERE", "consumers")))
     _print_topic_options(run, found)
-    run.printer.section(by_topic and [*by_topic, {"topic": "(other topics)", **default}], TOPIC_SETTINGS_COLUMNS)
+    _print_topic_settings(run, found)
     run.printer.section([*map(with_drain_text, lags)], (Column("LAG ON", "topic"), *LAG_COLUMNS))
     run.printer.section(queues, GROUP_QUEUE_COLUMNS)
     run.printer.section(resets, RESET_COLUMNS)
@@ -223,7 +264,7 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
     """Delete groups, with their positions and dead letters.
 
     Messages are kept for a group until it reads them or is deleted. A group with connected consumers cannot be deleted;
-    a consumer that connects later creates a new group of that name.
+    a consumer that connects later creates a new group of that name. To give up one topic, use `tallymq group leave`.
     """
     question = "Delete {}, its positions and its dead letters permanently?"
     delete_each(run, names, lambda name: run.writer.delete_group(required(name), missing_ok=False), question, yes=yes)

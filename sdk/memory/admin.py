@@ -23,6 +23,7 @@ from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic import (
     dead_letters,
     delayed,
+    departures,
     purges,
     reconciliation,
     resets,
@@ -341,6 +342,23 @@ class Admin:
             pass
         self._retire_tokens()
         return pb.DeleteGroupReply()
+
+    def leave_topic(self, request: pb.LeaveTopicRequest) -> pb.LeaveTopicReply:
+        """Take a group off a topic that it does not read. Timers remove the rest before the lock is released."""
+        check_name(request.group, "group")
+        check_name(request.topic, "topic")
+        group = self._group(request.group)
+        stakes = []
+        if (topic := lookup.topic(self._view, request.topic)) is not None:
+            queues = range(len(topic.queue_shards))
+            stakes = [departures.stake_on(self._view, group.name, topic, each, self._state.now_ms) for each in queues]
+        is_read = any(each.group == group.name for each in self._consumers.live(request.topic))
+        departure = departures.plan_departure(group, request.topic, stakes, is_read=is_read)
+        if departure.was_member and not request.dry_run:
+            self._state.require(commands.LeaveTopic(group.name, request.topic))
+            self._expiring[group.name] = False
+            self._retire_tokens()
+        return departures.departure_message(departure)
 
     def _group(self, name: str) -> GroupInfo:
         check_name(name, "name")

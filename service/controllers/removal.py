@@ -1,4 +1,4 @@
-"""Removes the queues of deleted topics and the state of deleted groups from the shards that this node leads.
+"""Removes from the led shards the queues of deleted topics, and the state of groups that are deleted or have left.
 
 The metadata leader drives a topic's deletion from what the topic's shards report. It aborts the deletion if a queue has
 a transaction in doubt, confirms it once every queue is marked, and removes the topic once every queue is gone. Leaders
@@ -18,6 +18,7 @@ import structlog
 from tallymq.service.controllers.worklist import Worklist, changed_groups, changed_topics
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
+from tallymq.service.core.consume.groups import require_deletions_seen
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import (
@@ -27,10 +28,20 @@ from tallymq.service.core.queries.replica_queries import (
     is_settled,
     shards_of,
 )
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model.answers import GroupRecord, TopicInfo
-from tallymq.txn.model.commands import Command, ConfirmDelete, DropGroup, DropQueue, RemoveTopic, UndeleteTopic
+from tallymq.txn.model.commands import (
+    Command,
+    ConfirmDelete,
+    CopyDeparture,
+    DropGroup,
+    DropQueue,
+    RemoveTopic,
+    UndeleteTopic,
+)
 from tallymq.txn.model.outcomes import GroupDropped, QueueDropped, Rejection
-from tallymq.txn.model.types import ALL_METADATA, MetadataChanged
+from tallymq.txn.model.types import ALL_METADATA, MACHINE_VERSION_19, MetadataChanged
+from tallymq.txn.queries import lookup
 
 REMOVED_AT_ONCE = 1_000
 SWEEP_MS = 30_000
@@ -90,6 +101,7 @@ class Removal:
 
     async def _remove_groups(self, changed: MetadataChanged) -> None:
         for entries in changed_groups(self._cluster.metadata, changed):
+            await self._copy_departures(entries)
             deleted = [entry for entry in entries if entry.deletion]
             for shard in self._cluster.led() if deleted else ():
                 for entry in deleted:
@@ -97,6 +109,24 @@ class Removal:
                         self._changed.add(MetadataChanged(groups=(entry.name,)))
                 await asyncio.sleep(0)
             await asyncio.sleep(0)
+
+    async def _copy_departures(self, entries: list[GroupRecord]) -> None:
+        """Tell the led shards of the topics that groups have left. Reconciliation would, but not on a full disk."""
+        metadata_index = self._cluster.metadata.applied_index
+        for entry in entries:
+            if entry.info is None or not any(each.left_ms for each in entry.info.options):
+                continue
+            command = CopyDeparture(entry.name, entry.deletion, entry.info.options, entry.info.options_version)
+            for shard in self._cluster.led():
+                own = lookup.group(shard.view, entry.name)
+                is_behind = own is not None and own.options_version < command.options_version
+                if is_behind and not await self._try(self._copy_departure(shard, command, metadata_index)):
+                    self._changed.add(MetadataChanged(groups=(entry.name,)))
+
+    async def _copy_departure(self, shard: Shard, command: CopyDeparture, metadata_index: int) -> None:
+        require_deletions_seen(shard, metadata_index)
+        await require_version(self._cluster, shard, MACHINE_VERSION_19)
+        await self._cluster.require(shard, command)
 
     async def _try(self, work: Awaitable[None]) -> bool:
         """Run one removal and return whether it succeeded. If not, run again in a second; the others go on."""

@@ -15,7 +15,7 @@ from tallymq.proto.broker_logic.resets import queue_command
 from tallymq.service.core.alarm import RETRY_MS, Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.groups import require_deletions_seen
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import has_reset
 from tallymq.service.core.survey import ask_each
@@ -24,6 +24,7 @@ from tallymq.txn.model.commands import EndReset
 from tallymq.txn.model.state import PendingReset
 from tallymq.txn.model.types import QueueTarget
 from tallymq.txn.queries import lookup, resets
+from tallymq.txn.queries.departures import left_topic_ms
 
 PAGE = 16
 """How many pending resets are read at once. The event loop gets a turn after each page."""
@@ -94,21 +95,27 @@ class Resets:
             await cluster.require(cluster.metadata, EndReset(pending.group, reset.topic, reset.time_ms))
 
     def _targets_by_shard(self, pending: PendingReset) -> dict[int, list[QueueTarget]]:
-        """Return the queues to reset. There are none if the group or the topic was deleted, so the reset just ends.
+        """Return the queues to reset, or none if the reset just ends.
 
+        It does if the group or the topic was deleted, or the group has left the topic since the reset began.
         A name may be in use again, so this compares the group's last deletion and the topic's id.
         """
         topic = self._cluster.find_topic(pending.reset.topic)
         record = lookup.group_record(self._cluster.metadata.view, pending.group)
         is_same_group = record is not None and record.info is not None and record.deletion == pending.deletion
         by_shard = defaultdict[int, list[QueueTarget]](list)
-        if is_same_group and topic is not None and topic.topic_id == pending.topic_id:
+        has_left = record is not None and left_topic_ms(record.info, pending.reset.topic) > pending.reset.time_ms
+        if is_same_group and not has_left and topic is not None and topic.topic_id == pending.topic_id:
             for target in pending.targets:
                 by_shard[topic.queue_shards[target.queue]].append(target)
         return by_shard
 
     async def _carry_out(self, shard: Shard, pending: PendingReset, targets: list[QueueTarget]) -> None:
         """Reset queues in ascending order: an added queue must not deliver again before its parent is moved back."""
+        wanted, own = (lookup.group(each.view, pending.group) for each in (self._cluster.metadata, shard))
+        if left_topic_ms(own, pending.reset.topic) < left_topic_ms(wanted, pending.reset.topic):
+            # The shard has yet to carry out an earlier departure from the topic, which would undo the reset.
+            raise Refused(Error.METADATA_BEHIND, "a group's departure")
         commands = [
             queue_command(pending, target)
             for target in targets

@@ -134,6 +134,8 @@ class Messaging:
 
     async def check_consumer(self, principal: Principal, group: str, topic: str) -> None:
         """Raise Refused unless the caller may still consume. An idle stream on another server calls this."""
+        # A stream without credit fetches nothing, but is still a consumer.
+        self._consumers.polls.seen(group, topic)
 
     async def join_group(
         self,
@@ -151,6 +153,10 @@ class Messaging:
     async def group_usage(self, principal: Principal, groups: Sequence[str]) -> Usage:
         """Return how long ago these groups had consumers on this node."""
         return self._consumers.presence.usage(groups)
+
+    async def is_reading(self, principal: Principal, group: str, topic: str) -> bool:
+        """Return whether a consumer or poller of a group reads a topic through this node."""
+        return self._consumers.is_reading(group, topic)
 
     def _with_own_requests(self, principal: Principal, frame: _Frame) -> _Frame:
         """Keep a caller's request ids apart from those of earlier users of its name, under which shards store them."""

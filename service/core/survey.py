@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
 
 Answer = TypeVar("Answer")
+CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
+"""Returns the operations of a node, with a timeout (`Router.at`)."""
 
 
 async def ask_each(

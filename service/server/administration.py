@@ -17,6 +17,7 @@ from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
 from tallymq.service.core.admin.cluster.upgrades import UpgradeAdmin
 from tallymq.service.core.admin.cluster.zones import ZoneAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.groups.departures import DepartureAdmin
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
@@ -34,6 +35,7 @@ from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.leaderless import Absences
 from tallymq.service.core.lifecycle import Draining
 from tallymq.service.core.shares.pools import Pools
+from tallymq.service.core.survey import CallsAt
 from tallymq.service.core.transactions.checks import Checks
 
 
@@ -47,6 +49,7 @@ class Administration:
         settings: ServerSettings,
         authorizer: Authorizer,
         pools: Pools,
+        at: CallsAt,
         authority: Authority | None,
         consumers: Consumers,
         checks: Checks,
@@ -78,6 +81,7 @@ class Administration:
         add(ReplayAdmin(cluster, pools))
         add(ReconciliationAdmin(cluster, pools))
         add(DeadLetterAdmin(cluster))
+        add(DepartureAdmin(cluster, at, self.groups.filter_claims))
         add(UnfinishedAdmin(cluster, authorizer))
         add(DelayedAdmin(cluster, authorizer))
         add(TraceAdmin(cluster, authorizer, pools))

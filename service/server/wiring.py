@@ -193,7 +193,8 @@ class Parts:
         )
         setups = PeerSetups(cluster, sources.setups, self.rpc)
         used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, setups
-        admin = Administration(dispatcher, cluster, settings, self.access.authorizer, self.core.pools, authority, *used)
+        shared = self.access.authorizer, self.core.pools, self.core.forwarding.at
+        admin = Administration(dispatcher, cluster, settings, *shared, authority, *used)
         self.events.leadership.subscribe(admin.groups.filter_claims.leadership)
         return admin
 

@@ -57,6 +57,8 @@ def groups() -> Iterator[tuple[str, str, Make]]:
         yield "PutGroup", name, lambda _, text=text: A.PutGroupRequest(name=text)
         yield "GetGroup", name, lambda _, text=text: A.GetGroupRequest(name=text)
         yield "DeleteGroup", name, lambda _, text=text: A.DeleteGroupRequest(name=text)
+        yield "LeaveTopic", name, lambda _, text=text: A.LeaveTopicRequest(group=text, topic="transfers")
+        yield "LeaveTopic", name, lambda _, text=text: A.LeaveTopicRequest(group="bank-b", topic=text)
         yield "ListDeadLetters", name, lambda _, text=text: A.ListDeadLettersRequest(group=text, topic="transfers")
         yield "ListDeadLetters", name, lambda _, text=text: A.ListDeadLettersRequest(group="bank-b", topic=text)
         yield "DeleteDeadLetters", name, lambda _, text=text: deletion(group=text)
@@ -109,6 +111,7 @@ def groups() -> Iterator[tuple[str, str, Make]]:
     yield "ListGroups", "OUT_OF_RANGE", lambda _: A.ListGroupsRequest(after="bank-b", limit=(1 << 32) - 1)
     yield "GetGroup", "UNKNOWN_GROUP", lambda _: A.GetGroupRequest(name="strangers")
     yield "DeleteGroup", "UNKNOWN_GROUP", lambda _: A.DeleteGroupRequest(name="strangers")
+    yield "LeaveTopic", "UNKNOWN_GROUP", lambda _: A.LeaveTopicRequest(group="strangers", topic="transfers")
     yield "ListDeadLetters", "UNKNOWN_TOPIC", lambda _: A.ListDeadLettersRequest(group="bank-b", topic="nowhere")
     yield "ListDeadLetters", "OUT_OF_RANGE", lambda _: letters(limit=1_001)
     for name, changes in (

@@ -60,6 +60,10 @@ SCENARIOS = {
         Plan(features=("purges", "groups in advance", "delays", "growth", "retries"), topics=(KEYED,)),
         [coverage.PURGE_OF_LEASES],
     ),
+    "departures": (
+        Plan(features=("departures", "groups in advance", "dead letters"), faults=("kill after entry",)),
+        [],
+    ),
     "administration": (Plan(features=("users", "webhooks", "mirrors", "nodes"), topics=(PLAIN,)), []),
 }
 """Together they have every feature and every meeting."""

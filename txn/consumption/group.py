@@ -6,7 +6,7 @@ from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import provisional
+from tallymq.txn.consumption import departure, provisional
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.metadata.tenant import count_group_name
 from tallymq.txn.model import keys
@@ -100,7 +100,7 @@ def put_group(draft: Draft, command: PutGroup) -> Done | Rejection:
     # A leader with stale metadata must not bring back older options, for example resume a paused group.
     if command.options_version > known.options_version:
         wanted = replace(wanted, options=command.options, options_version=command.options_version)
-        provisional.options_changed(draft, command.name, known, wanted)
+        departure.options_changed(draft, command.name, known, wanted)
         draft.group_changed(command.name)
     if wanted != known:
         draft.put(key, wanted)

@@ -32,7 +32,7 @@ from tallymq.txn.consumption.in_flight import (
     put_range,
     within,
 )
-from tallymq.txn.consumption.replay_epoch import by_epoch
+from tallymq.txn.consumption.replay_epoch import by_epoch, kept_epochs
 from tallymq.txn.consumption.retry import REFUND_DUE_MS
 from tallymq.txn.consumption.skipping import Window, has_current_filter, window_for
 from tallymq.txn.messages.queue import offset_at
@@ -287,7 +287,8 @@ def _new_cursor(
     start = queue.next_offset if command.start_at_latest else queue.first_offset
     if command.start_at_ms:
         start = offset_at(draft, keys.queue_id_of(queue.topic_id, number), queue, command.start_at_ms)
-    cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key)
+    epochs = kept_epochs(draft, keys.cursor_id_of(queue.topic_id, number, group.number))
+    cursor = CursorState(command.group, command.topic, start, ordered_by_key=queue.ordered_by_key, epochs=epochs)
     cursor = unhandled.under_filter(replace(cursor, skipped=unhandled.added((), [(0, start)])), group)
     if queue.ordered_by_key or group.deletion or versioning.known(draft) >= MONOTONIC_TOKENS_VERSION:
         # A token that was issued for a deleted group or topic must not be valid for a new one of the same name.

@@ -23,6 +23,7 @@ from tallymq.txn.consumption.dead_letter import record_at
 from tallymq.txn.consumption.group import find_cursor
 from tallymq.txn.consumption.in_flight import delete_range, entries_at, has_in_flight, overlapping, put_range, spanning
 from tallymq.txn.consumption.key_lock import first_token
+from tallymq.txn.consumption.replay_epoch import kept_epochs
 from tallymq.txn.consumption.retry import store_dead_letters
 from tallymq.txn.messages import usage
 from tallymq.txn.messages.queue import append, load
@@ -232,6 +233,7 @@ def _claim(draft: Draft, command: CommitOffset | LockQueue | SendBack) -> _Claim
             next_offset=queue.first_offset,
             lease_last=first_token(jumps.rising_ms(draft)),
             ordered_by_key=queue.ordered_by_key,
+            epochs=kept_epochs(draft, cursor_id),
         )
         state = OffsetState(has_offset=False)
     elif excludes_offsets(cursor):

@@ -48,6 +48,14 @@ def queue_created(draft: Draft, topic: str, number: int, queue: QueueState) -> N
         _hold(draft, name, group, topic, number, queue)
 
 
+def cursor_removed(draft: Draft, name: str, topic: str, number: int, queue: QueueState) -> None:
+    """Hold a queue for a group that has left its topic, if the group has been created for that topic again since."""
+    if draft.get(keys.holder_key(topic, name), Mark) is not None:
+        group = draft.get(keys.group_key(name), GroupState)
+        assert group is not None, "a holder without its group"
+        _hold(draft, name, group, topic, number, queue)
+
+
 def _hold(draft: Draft, name: str, group: GroupState, topic: str, number: int, queue: QueueState) -> None:
     key = keys.cursor_key(keys.cursor_id_of(queue.topic_id, number, group.number))
     # The removal of a group or queue may already have passed this key.

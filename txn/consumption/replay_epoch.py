@@ -12,9 +12,10 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from tallymq.txn.model import bits
+from tallymq.txn.model import bits, keys
+from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import LeasedSpan
-from tallymq.txn.model.state import QueueState
+from tallymq.txn.model.state import KeptEpochs, QueueState
 
 Epochs = tuple[tuple[int, int], ...]
 """Ascending steps of (first offset, epoch). In ((10, 7), (20, 0)), offsets 10 to 19 have epoch 7, and all others 0."""
@@ -34,6 +35,26 @@ def with_epoch(epochs: Epochs, queue: QueueState, offset: int, epoch: int) -> Ep
     trimmed_count = sum(end <= queue.first_offset for end, _ in steps[1:])
     del steps[:trimmed_count]
     return tuple(steps[-STEPS_MAX:])
+
+
+def keep_epochs(draft: Draft, cursor_id: bytes, epochs: Epochs, queue: QueueState) -> None:
+    """Store the epochs of a cursor that is removed, unless all their messages have been trimmed.
+
+    An inbox may know a message only under its epoch, and would apply it again if a later cursor delivered it without.
+    """
+    if not epochs:
+        return
+    end_offset, _ = epochs[-1]
+    if end_offset > queue.first_offset:
+        draft.put(keys.kept_epochs_key(cursor_id), KeptEpochs(epochs))
+    else:
+        draft.delete(keys.kept_epochs_key(cursor_id))
+
+
+def kept_epochs(draft: Draft, cursor_id: bytes) -> Epochs:
+    """Return the epochs that a new cursor begins with."""
+    kept = draft.get(keys.kept_epochs_key(cursor_id), KeptEpochs)
+    return () if kept is None else kept.epochs
 
 
 def epoch_at(epochs: Epochs, offset: int) -> int:

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import dead_letter, growth, key_lock, provisional, removal, unhandled
+from tallymq.txn.consumption import dead_letter, departure, growth, key_lock, provisional, removal, unhandled
 from tallymq.txn.consumption.group import predates, present
 from tallymq.txn.consumption.in_flight import has_in_flight, watermark_of
-from tallymq.txn.consumption.replay_epoch import with_epoch
+from tallymq.txn.consumption.replay_epoch import kept_epochs, with_epoch
 from tallymq.txn.messages.queue import find_by_id
 from tallymq.txn.model import bits, jumps, keys
 from tallymq.txn.model.commands import ResetQueue
@@ -33,9 +33,16 @@ def reset_queue(draft: Draft, command: ResetQueue) -> Done | Rejection:
     queue = find_by_id(draft, command.topic, command.topic_id, command.queue)
     if isinstance(queue, Rejection):
         return queue
+    if command.reset_ms <= departure.left_ms(group.options, command.topic):
+        # The group has left the topic since this reset began, and must not get a cursor back from it.
+        return Done()
     cursor_id = keys.cursor_id_of(queue.topic_id, command.queue, group.number)
     old = provisional.position(draft, cursor_id)
-    old = old or CursorState(command.group, command.topic, next_offset=0, ordered_by_key=queue.ordered_by_key)
+    if old is None:
+        epochs = kept_epochs(draft, cursor_id)
+        old = CursorState(command.group, command.topic, 0, ordered_by_key=queue.ordered_by_key, epochs=epochs)
+    if old.is_departing:
+        return Rejection.GROUP_DELETING
     if old.reset_ms >= command.reset_ms:
         return Done()
     offset = min(max(command.offset, queue.first_offset), queue.next_offset)
@@ -76,22 +83,25 @@ def resume(draft: Draft, cursor_id: bytes, limit: int) -> int:
 def _clear(draft: Draft, cursor_id: bytes, cursor: CursorState, limit: int) -> int:
     """Remove a chunk and store the cursor. Return the unused part of the limit."""
     dropped: list[int] = []
+    first_dropped = 0 if cursor.is_departing else cursor.next_offset
 
     def drop_replayed(draft: Draft, key: bytes, dead: DeadState) -> None:
         letters = bits.unpack(dead.outstanding)
-        kept = letters & bits.full(max(cursor.next_offset - dead.first_offset, 0))
+        kept = letters & bits.full(max(first_dropped - dead.first_offset, 0))
         dropped.append((letters ^ kept).bit_count())
         dead_letter.reduce(draft, key, dead, kept)
 
     resume_key = cursor.clearing_from
     if resume_key:
         kinds = (removal.IN_FLIGHT, removal.KEY_LOCKS, removal.Kind(keys.DEAD_LETTERS, DeadState, drop_replayed))
-        first_dead = keys.dead_key(cursor_id, cursor.next_offset)
+        first_dead = keys.dead_key(cursor_id, first_dropped)
         resume_key, limit = removal.remove(draft, cursor_id, kinds, resume_key, limit, first_dead)
     dead_letters = cursor.dead_letters - sum(dropped)
     draft.put(keys.cursor_key(cursor_id), replace(cursor, clearing_from=resume_key, dead_letters=dead_letters))
     if resume_key:
         draft.put_timer(draft.stamped_ms, keys.Timer.RESET, cursor_id)
+    elif cursor.is_departing:
+        departure.remove_cursor(draft, cursor_id, cursor)
     else:
         draft.grew(cursor.topic, keys.queue_number_of(cursor_id), cursor.group)
     return limit

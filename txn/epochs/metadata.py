@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from tallymq.txn.consumption import provisional
+from tallymq.txn.consumption import departure
 from tallymq.txn.consumption.group import forgotten, predates
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
@@ -90,7 +90,7 @@ def _adopt_group(metadata: StoppedShard, key: bytes, group: GroupState) -> None:
     elif known.number and is_same and group.options_version > known.options_version:
         with metadata.edit() as draft:
             adopted = replace(known, options=group.options, options_version=group.options_version)
-            provisional.options_changed(draft, key.removeprefix(keys.GROUPS).decode(), known, adopted)
+            departure.options_changed(draft, key.removeprefix(keys.GROUPS).decode(), known, adopted)
             draft.put(key, adopted)
 
 

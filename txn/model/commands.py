@@ -651,6 +651,32 @@ class UpdateGroup(BaseCommand, frozen=True, tag=41):
     changed: tuple[str, ...]
 
 
+class LeaveTopic(BaseCommand, frozen=True, tag=300):
+    """Metadata shard: remove a group's policy and options for a topic, and make every shard remove its cursors there.
+
+    Other shards learn of it through CopyDeparture or PutGroup, whichever comes first.
+    """
+
+    name: str
+    topic: str
+
+    frees_space = True
+
+
+class CopyDeparture(BaseCommand, frozen=True, tag=301):
+    """Any shard: give an existing group the options that record its departure from a topic.
+
+    The fields are as in PutGroup, which a full disk would reject.
+    """
+
+    name: str
+    deletion: int
+    options: tuple[GroupOptions, ...]
+    options_version: int
+
+    frees_space = True
+
+
 class ExpireGroup(BaseCommand, frozen=True, tag=42):
     """Metadata shard: keep a group until `keep_until_ms`, then delete it if it can expire and its time has passed."""
 
@@ -1304,6 +1330,8 @@ Command = (
     | RedriveDeadLetters
     | Redeliver
     | RetryNow
+    | LeaveTopic
+    | CopyDeparture
     | DropDeadLetters
     | CompactDeadLetters
     | CountUsage

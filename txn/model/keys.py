@@ -69,6 +69,8 @@ PURGED_BY_QUEUE = b"v"
 """`messages.purged_ids` lays out the keys of these two."""
 CURSORS = b"C"
 HOLDERS = b"x"
+KEPT_EPOCHS = b"0"
+"""The replay epochs of groups that have left a topic. Every letter is taken."""
 IN_FLIGHT = b"P"
 WAITING = b"V"
 DEAD_LETTERS = b"D"
@@ -337,6 +339,11 @@ def key_hashes_key(index: int, batch: int) -> bytes:
 def cursor_key(cursor_id: bytes) -> bytes:
     """Return the key of a group's cursor on a queue."""
     return CURSORS + cursor_id
+
+
+def kept_epochs_key(cursor_id: bytes) -> bytes:
+    """Return the key of the replay epochs that a group had on a queue when it left the topic."""
+    return KEPT_EPOCHS + cursor_id
 
 
 def in_flight_key(cursor_id: bytes, last_offset: int) -> bytes:

@@ -532,6 +532,14 @@ class CursorState(Struct, frozen=True):
     """The cursor only holds messages for the group's first consumer; see `consumption.provisional`."""
     is_turn_of_new: bool = False
     """The next lease takes new messages before due ones; see `consumption.lease`."""
+    is_departing: bool = False
+    """The group has left the topic. The cursor goes once its state is cleared; see `consumption.departure`."""
+
+
+class KeptEpochs(Struct, frozen=True):
+    """The `CursorState.epochs` of a group that has left the topic, for the cursor that it gets if it returns."""
+
+    epochs: tuple[tuple[int, int], ...]
 
 
 class InFlightRange(Struct, frozen=True):

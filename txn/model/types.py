@@ -10,7 +10,7 @@ from typing import Protocol
 
 import msgspec
 
-STATE_MACHINE_VERSION = 18
+STATE_MACHINE_VERSION = 19
 """The newest state machine version that this code can apply. An entry with a higher version stops the shard. Each entry
 is stamped with the lowest version that can apply it (`versions.machine_version`). What each version added:
 
@@ -34,6 +34,7 @@ is stamped with the lowest version that can apply it (`versions.machine_version`
   several batches.
 - 18: new and due messages take turns in leases, and a leased message remembers when its postponement ended. A will
   stays in its tenant's usage when the time steps back.
+- 19: a group can leave a topic.
 """
 MACHINE_VERSION_11 = 11
 """The version that most commands of the second release need. The leader commits RaiseVersion with it before a
@@ -58,6 +59,8 @@ MACHINE_VERSION_17 = 17
 """Committed like version 15, so that a handler can postpone a message while a node is down."""
 MACHINE_VERSION_18 = 18
 """Committed like version 15. It adds RetryNow, and changes what Lease chooses from then on."""
+MACHINE_VERSION_19 = 19
+"""Committed like version 15. It adds LeaveTopic and CopyDeparture."""
 STATE_MACHINE_VERSION_RECORDED = 8
 """The version that each shard records once all its members support it, and so the oldest version that a cluster can be
 downgraded to. Version 9 is recorded only by its own commands, so a cluster that never exceeds five nodes can still be
@@ -149,6 +152,8 @@ class GroupOptions(Struct, frozen=True, repr_omit_defaults=True):
     """The group was created for this topic; see `consumption.provisional`. Clients see it as `Group.held_topics`."""
     max_rate_per_hour: int = 0
     """If not 0, the exact limit, of which `max_rate` is the rate per second, rounded up."""
+    left_ms: int = 0
+    """When the group last left this topic; see `consumption.departure`. Clients do not see it."""
 
 
 class Reset(Struct, frozen=True):

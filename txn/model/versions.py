@@ -167,6 +167,9 @@ TABLE = (
     Since(17, GroupOptions, "max_rate_per_hour"),
     Since(17, c.PrepareEach, when=lambda command: len(command.batches) > 1),
     Since(18, c.RetryNow),
+    Since(19, c.LeaveTopic),
+    Since(19, c.CopyDeparture),
+    Since(19, GroupOptions, "left_ms"),
 )
 
 

@@ -3894,6 +3894,136 @@ func (*DeleteGroupReply) Descriptor() ([]byte, []int) {
 	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{36}
 }
 
+// Takes a group off one topic, so that it no longer holds back that topic's retention. This deletes its positions, dead
+// letters, settings and options there. Rejected while a consumer or poller of the group reads the topic (GROUP_IN_USE).
+// A later consumer of the topic starts as one of a new group would. After TIMED_OUT the group still leaves.
+type LeaveTopicRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group. [name, 1 to 255 bytes]
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Name of the topic, which need not exist any more. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	// True: only count, and change nothing.
+	DryRun        bool `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaveTopicRequest) Reset() {
+	*x = LeaveTopicRequest{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaveTopicRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaveTopicRequest) ProtoMessage() {}
+
+func (x *LeaveTopicRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaveTopicRequest.ProtoReflect.Descriptor instead.
+func (*LeaveTopicRequest) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *LeaveTopicRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *LeaveTopicRequest) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *LeaveTopicRequest) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
+}
+
+// What the group has given up, or would give up. Its state on the topic is gone from every shard.
+type LeaveTopicReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Messages that it had not finished. [messages, 0 to 2^63 - 1]
+	Unread uint64 `protobuf:"varint,1,opt,name=unread,proto3" json:"unread,omitempty"`
+	// Its dead letters on the topic. [messages, 0 to 2^63 - 1]
+	DeadLetters uint64 `protobuf:"varint,2,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
+	// False: the group had no position, settings or options on the topic, and nothing was changed.
+	WasMember     bool `protobuf:"varint,3,opt,name=was_member,json=wasMember,proto3" json:"was_member,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaveTopicReply) Reset() {
+	*x = LeaveTopicReply{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaveTopicReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaveTopicReply) ProtoMessage() {}
+
+func (x *LeaveTopicReply) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaveTopicReply.ProtoReflect.Descriptor instead.
+func (*LeaveTopicReply) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *LeaveTopicReply) GetUnread() uint64 {
+	if x != nil {
+		return x.Unread
+	}
+	return 0
+}
+
+func (x *LeaveTopicReply) GetDeadLetters() uint64 {
+	if x != nil {
+		return x.DeadLetters
+	}
+	return 0
+}
+
+func (x *LeaveTopicReply) GetWasMember() bool {
+	if x != nil {
+		return x.WasMember
+	}
+	return false
+}
+
 // Lists a group's dead letters on a topic.
 type ListDeadLettersRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3909,7 +4039,7 @@ type ListDeadLettersRequest struct {
 
 func (x *ListDeadLettersRequest) Reset() {
 	*x = ListDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4051,7 @@ func (x *ListDeadLettersRequest) String() string {
 func (*ListDeadLettersRequest) ProtoMessage() {}
 
 func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[37]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4064,7 @@ func (x *ListDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{37}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ListDeadLettersRequest) GetGroup() string {
@@ -3971,7 +4101,7 @@ type ListDeadLettersReply struct {
 
 func (x *ListDeadLettersReply) Reset() {
 	*x = ListDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3983,7 +4113,7 @@ func (x *ListDeadLettersReply) String() string {
 func (*ListDeadLettersReply) ProtoMessage() {}
 
 func (x *ListDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[38]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3996,7 +4126,7 @@ func (x *ListDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*ListDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{38}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ListDeadLettersReply) GetDeadLetters() []*DeadLetter {
@@ -4032,7 +4162,7 @@ type DeleteDeadLettersRequest struct {
 
 func (x *DeleteDeadLettersRequest) Reset() {
 	*x = DeleteDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4044,7 +4174,7 @@ func (x *DeleteDeadLettersRequest) String() string {
 func (*DeleteDeadLettersRequest) ProtoMessage() {}
 
 func (x *DeleteDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[39]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4057,7 +4187,7 @@ func (x *DeleteDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DeleteDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{39}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *DeleteDeadLettersRequest) GetGroup() string {
@@ -4106,7 +4236,7 @@ type DeleteDeadLettersReply struct {
 
 func (x *DeleteDeadLettersReply) Reset() {
 	*x = DeleteDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4118,7 +4248,7 @@ func (x *DeleteDeadLettersReply) String() string {
 func (*DeleteDeadLettersReply) ProtoMessage() {}
 
 func (x *DeleteDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[40]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4131,7 +4261,7 @@ func (x *DeleteDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*DeleteDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{40}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DeleteDeadLettersReply) GetDeleted() uint64 {
@@ -4187,7 +4317,7 @@ type BrowseDeadLettersRequest struct {
 
 func (x *BrowseDeadLettersRequest) Reset() {
 	*x = BrowseDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4199,7 +4329,7 @@ func (x *BrowseDeadLettersRequest) String() string {
 func (*BrowseDeadLettersRequest) ProtoMessage() {}
 
 func (x *BrowseDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[41]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4212,7 +4342,7 @@ func (x *BrowseDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*BrowseDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{41}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BrowseDeadLettersRequest) GetGroup() string {
@@ -4284,7 +4414,7 @@ type BrowseDeadLettersReply struct {
 
 func (x *BrowseDeadLettersReply) Reset() {
 	*x = BrowseDeadLettersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4296,7 +4426,7 @@ func (x *BrowseDeadLettersReply) String() string {
 func (*BrowseDeadLettersReply) ProtoMessage() {}
 
 func (x *BrowseDeadLettersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[42]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4309,7 +4439,7 @@ func (x *BrowseDeadLettersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseDeadLettersReply.ProtoReflect.Descriptor instead.
 func (*BrowseDeadLettersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{42}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *BrowseDeadLettersReply) GetDeadLetters() []*DeadLetter {
@@ -4352,7 +4482,7 @@ type RedriveDeadLettersRequest struct {
 
 func (x *RedriveDeadLettersRequest) Reset() {
 	*x = RedriveDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4494,7 @@ func (x *RedriveDeadLettersRequest) String() string {
 func (*RedriveDeadLettersRequest) ProtoMessage() {}
 
 func (x *RedriveDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[43]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4507,7 @@ func (x *RedriveDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*RedriveDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{43}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RedriveDeadLettersRequest) GetGroup() string {
@@ -4462,7 +4592,7 @@ type RedriveUnlessOvertakenRequest struct {
 
 func (x *RedriveUnlessOvertakenRequest) Reset() {
 	*x = RedriveUnlessOvertakenRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4474,7 +4604,7 @@ func (x *RedriveUnlessOvertakenRequest) String() string {
 func (*RedriveUnlessOvertakenRequest) ProtoMessage() {}
 
 func (x *RedriveUnlessOvertakenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[44]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4487,7 +4617,7 @@ func (x *RedriveUnlessOvertakenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedriveUnlessOvertakenRequest.ProtoReflect.Descriptor instead.
 func (*RedriveUnlessOvertakenRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{44}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *RedriveUnlessOvertakenRequest) GetGroup() string {
@@ -4570,7 +4700,7 @@ type ScanGroupRequest struct {
 
 func (x *ScanGroupRequest) Reset() {
 	*x = ScanGroupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4582,7 +4712,7 @@ func (x *ScanGroupRequest) String() string {
 func (*ScanGroupRequest) ProtoMessage() {}
 
 func (x *ScanGroupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[45]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4595,7 +4725,7 @@ func (x *ScanGroupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanGroupRequest.ProtoReflect.Descriptor instead.
 func (*ScanGroupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{45}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ScanGroupRequest) GetGroup() string {
@@ -4686,7 +4816,7 @@ type ScanGroupReply struct {
 
 func (x *ScanGroupReply) Reset() {
 	*x = ScanGroupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4698,7 +4828,7 @@ func (x *ScanGroupReply) String() string {
 func (*ScanGroupReply) ProtoMessage() {}
 
 func (x *ScanGroupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[46]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4711,7 +4841,7 @@ func (x *ScanGroupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScanGroupReply.ProtoReflect.Descriptor instead.
 func (*ScanGroupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{46}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ScanGroupReply) GetTopicId() uint64 {
@@ -4844,7 +4974,7 @@ type TraceTransactionsRequest struct {
 
 func (x *TraceTransactionsRequest) Reset() {
 	*x = TraceTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4856,7 +4986,7 @@ func (x *TraceTransactionsRequest) String() string {
 func (*TraceTransactionsRequest) ProtoMessage() {}
 
 func (x *TraceTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[47]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4869,7 +4999,7 @@ func (x *TraceTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*TraceTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{47}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *TraceTransactionsRequest) GetTopic() string {
@@ -4958,7 +5088,7 @@ type TraceQueueRequest struct {
 
 func (x *TraceQueueRequest) Reset() {
 	*x = TraceQueueRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4970,7 +5100,7 @@ func (x *TraceQueueRequest) String() string {
 func (*TraceQueueRequest) ProtoMessage() {}
 
 func (x *TraceQueueRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[48]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4983,7 +5113,7 @@ func (x *TraceQueueRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceQueueRequest.ProtoReflect.Descriptor instead.
 func (*TraceQueueRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{48}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *TraceQueueRequest) GetTopic() string {
@@ -5077,7 +5207,7 @@ type TraceReply struct {
 
 func (x *TraceReply) Reset() {
 	*x = TraceReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5089,7 +5219,7 @@ func (x *TraceReply) String() string {
 func (*TraceReply) ProtoMessage() {}
 
 func (x *TraceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[49]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5102,7 +5232,7 @@ func (x *TraceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TraceReply.ProtoReflect.Descriptor instead.
 func (*TraceReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{49}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *TraceReply) GetMessages() []*TracedMessage {
@@ -5182,7 +5312,7 @@ type TracedMessage struct {
 
 func (x *TracedMessage) Reset() {
 	*x = TracedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5194,7 +5324,7 @@ func (x *TracedMessage) String() string {
 func (*TracedMessage) ProtoMessage() {}
 
 func (x *TracedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[50]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5207,7 +5337,7 @@ func (x *TracedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedMessage.ProtoReflect.Descriptor instead.
 func (*TracedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{50}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *TracedMessage) GetMessageId() []byte {
@@ -5330,7 +5460,7 @@ type TracedDelivery struct {
 
 func (x *TracedDelivery) Reset() {
 	*x = TracedDelivery{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5342,7 +5472,7 @@ func (x *TracedDelivery) String() string {
 func (*TracedDelivery) ProtoMessage() {}
 
 func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[51]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5355,7 +5485,7 @@ func (x *TracedDelivery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TracedDelivery.ProtoReflect.Descriptor instead.
 func (*TracedDelivery) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{51}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *TracedDelivery) GetGroup() string {
@@ -5455,7 +5585,7 @@ type ScannedMessage struct {
 
 func (x *ScannedMessage) Reset() {
 	*x = ScannedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5467,7 +5597,7 @@ func (x *ScannedMessage) String() string {
 func (*ScannedMessage) ProtoMessage() {}
 
 func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[52]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5480,7 +5610,7 @@ func (x *ScannedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScannedMessage.ProtoReflect.Descriptor instead.
 func (*ScannedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{52}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ScannedMessage) GetOffset() uint64 {
@@ -5569,7 +5699,7 @@ type RedeliverMessagesRequest struct {
 
 func (x *RedeliverMessagesRequest) Reset() {
 	*x = RedeliverMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5581,7 +5711,7 @@ func (x *RedeliverMessagesRequest) String() string {
 func (*RedeliverMessagesRequest) ProtoMessage() {}
 
 func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[53]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5594,7 +5724,7 @@ func (x *RedeliverMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{53}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *RedeliverMessagesRequest) GetGroup() string {
@@ -5650,7 +5780,7 @@ type RedeliverMessagesReply struct {
 
 func (x *RedeliverMessagesReply) Reset() {
 	*x = RedeliverMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5662,7 +5792,7 @@ func (x *RedeliverMessagesReply) String() string {
 func (*RedeliverMessagesReply) ProtoMessage() {}
 
 func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[54]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5675,7 +5805,7 @@ func (x *RedeliverMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeliverMessagesReply.ProtoReflect.Descriptor instead.
 func (*RedeliverMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{54}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RedeliverMessagesReply) GetCount() uint32 {
@@ -5710,7 +5840,7 @@ type DiscardDeadLettersRequest struct {
 
 func (x *DiscardDeadLettersRequest) Reset() {
 	*x = DiscardDeadLettersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5722,7 +5852,7 @@ func (x *DiscardDeadLettersRequest) String() string {
 func (*DiscardDeadLettersRequest) ProtoMessage() {}
 
 func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[55]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5735,7 +5865,7 @@ func (x *DiscardDeadLettersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiscardDeadLettersRequest.ProtoReflect.Descriptor instead.
 func (*DiscardDeadLettersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{55}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DiscardDeadLettersRequest) GetGroup() string {
@@ -5819,7 +5949,7 @@ type HandledDeadLetters struct {
 
 func (x *HandledDeadLetters) Reset() {
 	*x = HandledDeadLetters{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5831,7 +5961,7 @@ func (x *HandledDeadLetters) String() string {
 func (*HandledDeadLetters) ProtoMessage() {}
 
 func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[56]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5844,7 +5974,7 @@ func (x *HandledDeadLetters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandledDeadLetters.ProtoReflect.Descriptor instead.
 func (*HandledDeadLetters) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{56}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *HandledDeadLetters) GetCount() uint32 {
@@ -5923,7 +6053,7 @@ type DeadLetter struct {
 
 func (x *DeadLetter) Reset() {
 	*x = DeadLetter{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5935,7 +6065,7 @@ func (x *DeadLetter) String() string {
 func (*DeadLetter) ProtoMessage() {}
 
 func (x *DeadLetter) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[57]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5948,7 +6078,7 @@ func (x *DeadLetter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetter.ProtoReflect.Descriptor instead.
 func (*DeadLetter) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{57}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *DeadLetter) GetTopic() string {
@@ -6036,7 +6166,7 @@ type BrowseRequest struct {
 
 func (x *BrowseRequest) Reset() {
 	*x = BrowseRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6048,7 +6178,7 @@ func (x *BrowseRequest) String() string {
 func (*BrowseRequest) ProtoMessage() {}
 
 func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[58]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6061,7 +6191,7 @@ func (x *BrowseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseRequest.ProtoReflect.Descriptor instead.
 func (*BrowseRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{58}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *BrowseRequest) GetTopic() string {
@@ -6119,7 +6249,7 @@ type BrowseReply struct {
 
 func (x *BrowseReply) Reset() {
 	*x = BrowseReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6131,7 +6261,7 @@ func (x *BrowseReply) String() string {
 func (*BrowseReply) ProtoMessage() {}
 
 func (x *BrowseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[59]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6144,7 +6274,7 @@ func (x *BrowseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseReply.ProtoReflect.Descriptor instead.
 func (*BrowseReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{59}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *BrowseReply) GetDeliveries() []*Delivery {
@@ -6182,7 +6312,7 @@ type FindMessagesRequest struct {
 
 func (x *FindMessagesRequest) Reset() {
 	*x = FindMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6194,7 +6324,7 @@ func (x *FindMessagesRequest) String() string {
 func (*FindMessagesRequest) ProtoMessage() {}
 
 func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[60]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6207,7 +6337,7 @@ func (x *FindMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesRequest.ProtoReflect.Descriptor instead.
 func (*FindMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{60}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *FindMessagesRequest) GetTopic() string {
@@ -6267,7 +6397,7 @@ type FindMessagesReply struct {
 
 func (x *FindMessagesReply) Reset() {
 	*x = FindMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6279,7 +6409,7 @@ func (x *FindMessagesReply) String() string {
 func (*FindMessagesReply) ProtoMessage() {}
 
 func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[61]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6292,7 +6422,7 @@ func (x *FindMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FindMessagesReply.ProtoReflect.Descriptor instead.
 func (*FindMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{61}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *FindMessagesReply) GetDeliveries() []*Delivery {
@@ -6327,7 +6457,7 @@ type GetMessageRequest struct {
 
 func (x *GetMessageRequest) Reset() {
 	*x = GetMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6339,7 +6469,7 @@ func (x *GetMessageRequest) String() string {
 func (*GetMessageRequest) ProtoMessage() {}
 
 func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[62]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6352,7 +6482,7 @@ func (x *GetMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageRequest.ProtoReflect.Descriptor instead.
 func (*GetMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{62}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *GetMessageRequest) GetMessageId() []byte {
@@ -6379,7 +6509,7 @@ type GetMessageReply struct {
 
 func (x *GetMessageReply) Reset() {
 	*x = GetMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6391,7 +6521,7 @@ func (x *GetMessageReply) String() string {
 func (*GetMessageReply) ProtoMessage() {}
 
 func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[63]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6404,7 +6534,7 @@ func (x *GetMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMessageReply.ProtoReflect.Descriptor instead.
 func (*GetMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{63}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *GetMessageReply) GetTransaction() *Transaction {
@@ -6450,7 +6580,7 @@ type ListMqttSessionsRequest struct {
 
 func (x *ListMqttSessionsRequest) Reset() {
 	*x = ListMqttSessionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6462,7 +6592,7 @@ func (x *ListMqttSessionsRequest) String() string {
 func (*ListMqttSessionsRequest) ProtoMessage() {}
 
 func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[64]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6475,7 +6605,7 @@ func (x *ListMqttSessionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsRequest.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{64}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ListMqttSessionsRequest) GetTenant() string {
@@ -6512,7 +6642,7 @@ type ListMqttSessionsReply struct {
 
 func (x *ListMqttSessionsReply) Reset() {
 	*x = ListMqttSessionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6524,7 +6654,7 @@ func (x *ListMqttSessionsReply) String() string {
 func (*ListMqttSessionsReply) ProtoMessage() {}
 
 func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[65]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6537,7 +6667,7 @@ func (x *ListMqttSessionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMqttSessionsReply.ProtoReflect.Descriptor instead.
 func (*ListMqttSessionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{65}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ListMqttSessionsReply) GetSessions() []*MqttSession {
@@ -6577,7 +6707,7 @@ type MqttSession struct {
 
 func (x *MqttSession) Reset() {
 	*x = MqttSession{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6589,7 +6719,7 @@ func (x *MqttSession) String() string {
 func (*MqttSession) ProtoMessage() {}
 
 func (x *MqttSession) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[66]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6602,7 +6732,7 @@ func (x *MqttSession) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MqttSession.ProtoReflect.Descriptor instead.
 func (*MqttSession) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{66}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *MqttSession) GetSessionId() []byte {
@@ -6667,7 +6797,7 @@ type DeleteMqttSessionRequest struct {
 
 func (x *DeleteMqttSessionRequest) Reset() {
 	*x = DeleteMqttSessionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6679,7 +6809,7 @@ func (x *DeleteMqttSessionRequest) String() string {
 func (*DeleteMqttSessionRequest) ProtoMessage() {}
 
 func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[67]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6692,7 +6822,7 @@ func (x *DeleteMqttSessionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{67}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *DeleteMqttSessionRequest) GetSessionId() []byte {
@@ -6720,7 +6850,7 @@ type DeleteMqttSessionReply struct {
 
 func (x *DeleteMqttSessionReply) Reset() {
 	*x = DeleteMqttSessionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6732,7 +6862,7 @@ func (x *DeleteMqttSessionReply) String() string {
 func (*DeleteMqttSessionReply) ProtoMessage() {}
 
 func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[68]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6745,7 +6875,7 @@ func (x *DeleteMqttSessionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMqttSessionReply.ProtoReflect.Descriptor instead.
 func (*DeleteMqttSessionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{68}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *DeleteMqttSessionReply) GetDeleted() bool {
@@ -6772,7 +6902,7 @@ type ListRetainedMessagesRequest struct {
 
 func (x *ListRetainedMessagesRequest) Reset() {
 	*x = ListRetainedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6784,7 +6914,7 @@ func (x *ListRetainedMessagesRequest) String() string {
 func (*ListRetainedMessagesRequest) ProtoMessage() {}
 
 func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[69]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6797,7 +6927,7 @@ func (x *ListRetainedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{69}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListRetainedMessagesRequest) GetTopic() string {
@@ -6841,7 +6971,7 @@ type ListRetainedMessagesReply struct {
 
 func (x *ListRetainedMessagesReply) Reset() {
 	*x = ListRetainedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6853,7 +6983,7 @@ func (x *ListRetainedMessagesReply) String() string {
 func (*ListRetainedMessagesReply) ProtoMessage() {}
 
 func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[70]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6866,7 +6996,7 @@ func (x *ListRetainedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRetainedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListRetainedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{70}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListRetainedMessagesReply) GetMessages() []*RetainedMessage {
@@ -6900,7 +7030,7 @@ type RetainedMessage struct {
 
 func (x *RetainedMessage) Reset() {
 	*x = RetainedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6912,7 +7042,7 @@ func (x *RetainedMessage) String() string {
 func (*RetainedMessage) ProtoMessage() {}
 
 func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[71]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6925,7 +7055,7 @@ func (x *RetainedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetainedMessage.ProtoReflect.Descriptor instead.
 func (*RetainedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{71}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RetainedMessage) GetName() string {
@@ -6969,7 +7099,7 @@ type DeleteRetainedMessageRequest struct {
 
 func (x *DeleteRetainedMessageRequest) Reset() {
 	*x = DeleteRetainedMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6981,7 +7111,7 @@ func (x *DeleteRetainedMessageRequest) String() string {
 func (*DeleteRetainedMessageRequest) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[72]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6994,7 +7124,7 @@ func (x *DeleteRetainedMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{72}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *DeleteRetainedMessageRequest) GetTopic() string {
@@ -7022,7 +7152,7 @@ type DeleteRetainedMessageReply struct {
 
 func (x *DeleteRetainedMessageReply) Reset() {
 	*x = DeleteRetainedMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7034,7 +7164,7 @@ func (x *DeleteRetainedMessageReply) String() string {
 func (*DeleteRetainedMessageReply) ProtoMessage() {}
 
 func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[73]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7047,7 +7177,7 @@ func (x *DeleteRetainedMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRetainedMessageReply.ProtoReflect.Descriptor instead.
 func (*DeleteRetainedMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{73}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *DeleteRetainedMessageReply) GetDeleted() bool {
@@ -7075,7 +7205,7 @@ type ListUnfinishedMessagesRequest struct {
 
 func (x *ListUnfinishedMessagesRequest) Reset() {
 	*x = ListUnfinishedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7087,7 +7217,7 @@ func (x *ListUnfinishedMessagesRequest) String() string {
 func (*ListUnfinishedMessagesRequest) ProtoMessage() {}
 
 func (x *ListUnfinishedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[74]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7100,7 +7230,7 @@ func (x *ListUnfinishedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUnfinishedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListUnfinishedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{74}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListUnfinishedMessagesRequest) GetGroup() string {
@@ -7148,7 +7278,7 @@ type ListUnfinishedMessagesReply struct {
 
 func (x *ListUnfinishedMessagesReply) Reset() {
 	*x = ListUnfinishedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7160,7 +7290,7 @@ func (x *ListUnfinishedMessagesReply) String() string {
 func (*ListUnfinishedMessagesReply) ProtoMessage() {}
 
 func (x *ListUnfinishedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[75]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7173,7 +7303,7 @@ func (x *ListUnfinishedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUnfinishedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListUnfinishedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{75}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListUnfinishedMessagesReply) GetMessages() []*UnfinishedMessage {
@@ -7238,7 +7368,7 @@ type UnfinishedMessage struct {
 
 func (x *UnfinishedMessage) Reset() {
 	*x = UnfinishedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7250,7 +7380,7 @@ func (x *UnfinishedMessage) String() string {
 func (*UnfinishedMessage) ProtoMessage() {}
 
 func (x *UnfinishedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[76]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7263,7 +7393,7 @@ func (x *UnfinishedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnfinishedMessage.ProtoReflect.Descriptor instead.
 func (*UnfinishedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{76}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *UnfinishedMessage) GetMessageId() []byte {
@@ -7372,7 +7502,7 @@ type RetryMessagesRequest struct {
 
 func (x *RetryMessagesRequest) Reset() {
 	*x = RetryMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7384,7 +7514,7 @@ func (x *RetryMessagesRequest) String() string {
 func (*RetryMessagesRequest) ProtoMessage() {}
 
 func (x *RetryMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[77]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7397,7 +7527,7 @@ func (x *RetryMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryMessagesRequest.ProtoReflect.Descriptor instead.
 func (*RetryMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{77}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RetryMessagesRequest) GetGroup() string {
@@ -7455,7 +7585,7 @@ type RetryMessagesReply struct {
 
 func (x *RetryMessagesReply) Reset() {
 	*x = RetryMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7467,7 +7597,7 @@ func (x *RetryMessagesReply) String() string {
 func (*RetryMessagesReply) ProtoMessage() {}
 
 func (x *RetryMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[78]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7480,7 +7610,7 @@ func (x *RetryMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryMessagesReply.ProtoReflect.Descriptor instead.
 func (*RetryMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{78}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *RetryMessagesReply) GetMessages() uint64 {
@@ -7512,7 +7642,7 @@ type ListDelayedMessagesRequest struct {
 
 func (x *ListDelayedMessagesRequest) Reset() {
 	*x = ListDelayedMessagesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7524,7 +7654,7 @@ func (x *ListDelayedMessagesRequest) String() string {
 func (*ListDelayedMessagesRequest) ProtoMessage() {}
 
 func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[79]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7537,7 +7667,7 @@ func (x *ListDelayedMessagesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesRequest.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{79}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListDelayedMessagesRequest) GetTopic() string {
@@ -7576,7 +7706,7 @@ type ListDelayedMessagesReply struct {
 
 func (x *ListDelayedMessagesReply) Reset() {
 	*x = ListDelayedMessagesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7588,7 +7718,7 @@ func (x *ListDelayedMessagesReply) String() string {
 func (*ListDelayedMessagesReply) ProtoMessage() {}
 
 func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[80]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7601,7 +7731,7 @@ func (x *ListDelayedMessagesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListDelayedMessagesReply.ProtoReflect.Descriptor instead.
 func (*ListDelayedMessagesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{80}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListDelayedMessagesReply) GetMessages() []*DelayedMessage {
@@ -7640,7 +7770,7 @@ type DelayedMessage struct {
 
 func (x *DelayedMessage) Reset() {
 	*x = DelayedMessage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7652,7 +7782,7 @@ func (x *DelayedMessage) String() string {
 func (*DelayedMessage) ProtoMessage() {}
 
 func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[81]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7665,7 +7795,7 @@ func (x *DelayedMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DelayedMessage.ProtoReflect.Descriptor instead.
 func (*DelayedMessage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{81}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DelayedMessage) GetMessageId() []byte {
@@ -7714,7 +7844,7 @@ type ListConnectionsRequest struct {
 
 func (x *ListConnectionsRequest) Reset() {
 	*x = ListConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7726,7 +7856,7 @@ func (x *ListConnectionsRequest) String() string {
 func (*ListConnectionsRequest) ProtoMessage() {}
 
 func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[82]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7739,7 +7869,7 @@ func (x *ListConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*ListConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{82}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListConnectionsRequest) GetServer() string {
@@ -7813,7 +7943,7 @@ type ListConnectionsReply struct {
 
 func (x *ListConnectionsReply) Reset() {
 	*x = ListConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7825,7 +7955,7 @@ func (x *ListConnectionsReply) String() string {
 func (*ListConnectionsReply) ProtoMessage() {}
 
 func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[83]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7838,7 +7968,7 @@ func (x *ListConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListConnectionsReply.ProtoReflect.Descriptor instead.
 func (*ListConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{83}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ListConnectionsReply) GetConnections() []*Connection {
@@ -7885,7 +8015,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7897,7 +8027,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[84]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7910,7 +8040,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{84}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Connection) GetServer() string {
@@ -7983,7 +8113,7 @@ type CloseConnectionsRequest struct {
 
 func (x *CloseConnectionsRequest) Reset() {
 	*x = CloseConnectionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7995,7 +8125,7 @@ func (x *CloseConnectionsRequest) String() string {
 func (*CloseConnectionsRequest) ProtoMessage() {}
 
 func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[85]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8008,7 +8138,7 @@ func (x *CloseConnectionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsRequest.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{85}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *CloseConnectionsRequest) GetServer() string {
@@ -8066,7 +8196,7 @@ type CloseConnectionsReply struct {
 
 func (x *CloseConnectionsReply) Reset() {
 	*x = CloseConnectionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8078,7 +8208,7 @@ func (x *CloseConnectionsReply) String() string {
 func (*CloseConnectionsReply) ProtoMessage() {}
 
 func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[86]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8091,7 +8221,7 @@ func (x *CloseConnectionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseConnectionsReply.ProtoReflect.Descriptor instead.
 func (*CloseConnectionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{86}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *CloseConnectionsReply) GetCount() uint32 {
@@ -8131,7 +8261,7 @@ type TopicSpace struct {
 
 func (x *TopicSpace) Reset() {
 	*x = TopicSpace{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8143,7 +8273,7 @@ func (x *TopicSpace) String() string {
 func (*TopicSpace) ProtoMessage() {}
 
 func (x *TopicSpace) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[87]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8156,7 +8286,7 @@ func (x *TopicSpace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TopicSpace.ProtoReflect.Descriptor instead.
 func (*TopicSpace) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{87}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *TopicSpace) GetTopic() string {
@@ -8220,7 +8350,7 @@ type EraseDeletedRequest struct {
 
 func (x *EraseDeletedRequest) Reset() {
 	*x = EraseDeletedRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8232,7 +8362,7 @@ func (x *EraseDeletedRequest) String() string {
 func (*EraseDeletedRequest) ProtoMessage() {}
 
 func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[88]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8245,7 +8375,7 @@ func (x *EraseDeletedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedRequest.ProtoReflect.Descriptor instead.
 func (*EraseDeletedRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{88}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *EraseDeletedRequest) GetErasureId() string {
@@ -8270,7 +8400,7 @@ type EraseDeletedReply struct {
 
 func (x *EraseDeletedReply) Reset() {
 	*x = EraseDeletedReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8282,7 +8412,7 @@ func (x *EraseDeletedReply) String() string {
 func (*EraseDeletedReply) ProtoMessage() {}
 
 func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[89]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8295,7 +8425,7 @@ func (x *EraseDeletedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EraseDeletedReply.ProtoReflect.Descriptor instead.
 func (*EraseDeletedReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{89}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *EraseDeletedReply) GetErasureId() string {
@@ -8341,7 +8471,7 @@ type NodeErasure struct {
 
 func (x *NodeErasure) Reset() {
 	*x = NodeErasure{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8353,7 +8483,7 @@ func (x *NodeErasure) String() string {
 func (*NodeErasure) ProtoMessage() {}
 
 func (x *NodeErasure) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[90]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8366,7 +8496,7 @@ func (x *NodeErasure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeErasure.ProtoReflect.Descriptor instead.
 func (*NodeErasure) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{90}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *NodeErasure) GetNode() string {
@@ -8437,7 +8567,7 @@ type ListAuditRecordsRequest struct {
 
 func (x *ListAuditRecordsRequest) Reset() {
 	*x = ListAuditRecordsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8449,7 +8579,7 @@ func (x *ListAuditRecordsRequest) String() string {
 func (*ListAuditRecordsRequest) ProtoMessage() {}
 
 func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[91]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8462,7 +8592,7 @@ func (x *ListAuditRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{91}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListAuditRecordsRequest) GetSinceTimeMs() int64 {
@@ -8534,7 +8664,7 @@ type ListAuditRecordsReply struct {
 
 func (x *ListAuditRecordsReply) Reset() {
 	*x = ListAuditRecordsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8546,7 +8676,7 @@ func (x *ListAuditRecordsReply) String() string {
 func (*ListAuditRecordsReply) ProtoMessage() {}
 
 func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[92]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8559,7 +8689,7 @@ func (x *ListAuditRecordsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuditRecordsReply.ProtoReflect.Descriptor instead.
 func (*ListAuditRecordsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{92}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListAuditRecordsReply) GetRecords() []*AuditRecord {
@@ -8611,7 +8741,7 @@ type AuditRecord struct {
 
 func (x *AuditRecord) Reset() {
 	*x = AuditRecord{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8623,7 +8753,7 @@ func (x *AuditRecord) String() string {
 func (*AuditRecord) ProtoMessage() {}
 
 func (x *AuditRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[93]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8636,7 +8766,7 @@ func (x *AuditRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditRecord.ProtoReflect.Descriptor instead.
 func (*AuditRecord) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{93}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *AuditRecord) GetTimeMs() int64 {
@@ -8742,7 +8872,7 @@ type CancelMessageRequest struct {
 
 func (x *CancelMessageRequest) Reset() {
 	*x = CancelMessageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8754,7 +8884,7 @@ func (x *CancelMessageRequest) String() string {
 func (*CancelMessageRequest) ProtoMessage() {}
 
 func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[94]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8767,7 +8897,7 @@ func (x *CancelMessageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageRequest.ProtoReflect.Descriptor instead.
 func (*CancelMessageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{94}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CancelMessageRequest) GetMessageId() []byte {
@@ -8792,7 +8922,7 @@ type CancelMessageReply struct {
 
 func (x *CancelMessageReply) Reset() {
 	*x = CancelMessageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8804,7 +8934,7 @@ func (x *CancelMessageReply) String() string {
 func (*CancelMessageReply) ProtoMessage() {}
 
 func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[95]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8817,7 +8947,7 @@ func (x *CancelMessageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelMessageReply.ProtoReflect.Descriptor instead.
 func (*CancelMessageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{95}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *CancelMessageReply) GetTopic() string {
@@ -8873,7 +9003,7 @@ type Transaction struct {
 
 func (x *Transaction) Reset() {
 	*x = Transaction{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8885,7 +9015,7 @@ func (x *Transaction) String() string {
 func (*Transaction) ProtoMessage() {}
 
 func (x *Transaction) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[96]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8898,7 +9028,7 @@ func (x *Transaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Transaction.ProtoReflect.Descriptor instead.
 func (*Transaction) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{96}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Transaction) GetTransactionId() []byte {
@@ -9003,7 +9133,7 @@ type TransactionEvent struct {
 
 func (x *TransactionEvent) Reset() {
 	*x = TransactionEvent{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9015,7 +9145,7 @@ func (x *TransactionEvent) String() string {
 func (*TransactionEvent) ProtoMessage() {}
 
 func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[97]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9028,7 +9158,7 @@ func (x *TransactionEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionEvent.ProtoReflect.Descriptor instead.
 func (*TransactionEvent) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{97}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *TransactionEvent) GetKind() TransactionEventKind {
@@ -9110,7 +9240,7 @@ type ListTransactionsRequest struct {
 
 func (x *ListTransactionsRequest) Reset() {
 	*x = ListTransactionsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9122,7 +9252,7 @@ func (x *ListTransactionsRequest) String() string {
 func (*ListTransactionsRequest) ProtoMessage() {}
 
 func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[98]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9135,7 +9265,7 @@ func (x *ListTransactionsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsRequest.ProtoReflect.Descriptor instead.
 func (*ListTransactionsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{98}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListTransactionsRequest) GetInDoubt() bool {
@@ -9206,7 +9336,7 @@ type ListTransactionsReply struct {
 
 func (x *ListTransactionsReply) Reset() {
 	*x = ListTransactionsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9218,7 +9348,7 @@ func (x *ListTransactionsReply) String() string {
 func (*ListTransactionsReply) ProtoMessage() {}
 
 func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[99]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9231,7 +9361,7 @@ func (x *ListTransactionsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTransactionsReply.ProtoReflect.Descriptor instead.
 func (*ListTransactionsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{99}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListTransactionsReply) GetTransactions() []*Transaction {
@@ -9280,7 +9410,7 @@ type GetTransactionRequest struct {
 
 func (x *GetTransactionRequest) Reset() {
 	*x = GetTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9292,7 +9422,7 @@ func (x *GetTransactionRequest) String() string {
 func (*GetTransactionRequest) ProtoMessage() {}
 
 func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[100]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9305,7 +9435,7 @@ func (x *GetTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionRequest.ProtoReflect.Descriptor instead.
 func (*GetTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{100}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *GetTransactionRequest) GetTransactionId() []byte {
@@ -9328,7 +9458,7 @@ type GetTransactionReply struct {
 
 func (x *GetTransactionReply) Reset() {
 	*x = GetTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9340,7 +9470,7 @@ func (x *GetTransactionReply) String() string {
 func (*GetTransactionReply) ProtoMessage() {}
 
 func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[101]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9353,7 +9483,7 @@ func (x *GetTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTransactionReply.ProtoReflect.Descriptor instead.
 func (*GetTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{101}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *GetTransactionReply) GetTransaction() *Transaction {
@@ -9381,7 +9511,7 @@ type CheckTransactionRequest struct {
 
 func (x *CheckTransactionRequest) Reset() {
 	*x = CheckTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9393,7 +9523,7 @@ func (x *CheckTransactionRequest) String() string {
 func (*CheckTransactionRequest) ProtoMessage() {}
 
 func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[102]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9406,7 +9536,7 @@ func (x *CheckTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionRequest.ProtoReflect.Descriptor instead.
 func (*CheckTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{102}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *CheckTransactionRequest) GetTransactionId() []byte {
@@ -9427,7 +9557,7 @@ type CheckTransactionReply struct {
 
 func (x *CheckTransactionReply) Reset() {
 	*x = CheckTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9439,7 +9569,7 @@ func (x *CheckTransactionReply) String() string {
 func (*CheckTransactionReply) ProtoMessage() {}
 
 func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[103]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9452,7 +9582,7 @@ func (x *CheckTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckTransactionReply.ProtoReflect.Descriptor instead.
 func (*CheckTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{103}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *CheckTransactionReply) GetSessions() uint32 {
@@ -9479,7 +9609,7 @@ type DecideTransactionRequest struct {
 
 func (x *DecideTransactionRequest) Reset() {
 	*x = DecideTransactionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9491,7 +9621,7 @@ func (x *DecideTransactionRequest) String() string {
 func (*DecideTransactionRequest) ProtoMessage() {}
 
 func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[104]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9504,7 +9634,7 @@ func (x *DecideTransactionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionRequest.ProtoReflect.Descriptor instead.
 func (*DecideTransactionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{104}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *DecideTransactionRequest) GetTransactionId() []byte {
@@ -9546,7 +9676,7 @@ type DecideTransactionReply struct {
 
 func (x *DecideTransactionReply) Reset() {
 	*x = DecideTransactionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9558,7 +9688,7 @@ func (x *DecideTransactionReply) String() string {
 func (*DecideTransactionReply) ProtoMessage() {}
 
 func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[105]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9571,7 +9701,7 @@ func (x *DecideTransactionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideTransactionReply.ProtoReflect.Descriptor instead.
 func (*DecideTransactionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{105}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *DecideTransactionReply) GetTransaction() *Transaction {
@@ -9604,7 +9734,7 @@ type Mirror struct {
 
 func (x *Mirror) Reset() {
 	*x = Mirror{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9616,7 +9746,7 @@ func (x *Mirror) String() string {
 func (*Mirror) ProtoMessage() {}
 
 func (x *Mirror) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[106]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9629,7 +9759,7 @@ func (x *Mirror) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Mirror.ProtoReflect.Descriptor instead.
 func (*Mirror) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{106}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Mirror) GetName() string {
@@ -9702,7 +9832,7 @@ type MirroredTopic struct {
 
 func (x *MirroredTopic) Reset() {
 	*x = MirroredTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9714,7 +9844,7 @@ func (x *MirroredTopic) String() string {
 func (*MirroredTopic) ProtoMessage() {}
 
 func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[107]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9727,7 +9857,7 @@ func (x *MirroredTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirroredTopic.ProtoReflect.Descriptor instead.
 func (*MirroredTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{107}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *MirroredTopic) GetTopic() string {
@@ -9797,7 +9927,7 @@ type CreateMirrorRequest struct {
 
 func (x *CreateMirrorRequest) Reset() {
 	*x = CreateMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9809,7 +9939,7 @@ func (x *CreateMirrorRequest) String() string {
 func (*CreateMirrorRequest) ProtoMessage() {}
 
 func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[108]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9822,7 +9952,7 @@ func (x *CreateMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateMirrorRequest.ProtoReflect.Descriptor instead.
 func (*CreateMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{108}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *CreateMirrorRequest) GetName() string {
@@ -9892,7 +10022,7 @@ type GetMirrorRequest struct {
 
 func (x *GetMirrorRequest) Reset() {
 	*x = GetMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9904,7 +10034,7 @@ func (x *GetMirrorRequest) String() string {
 func (*GetMirrorRequest) ProtoMessage() {}
 
 func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[109]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9917,7 +10047,7 @@ func (x *GetMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{109}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *GetMirrorRequest) GetName() string {
@@ -9938,7 +10068,7 @@ type MirrorReply struct {
 
 func (x *MirrorReply) Reset() {
 	*x = MirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9950,7 +10080,7 @@ func (x *MirrorReply) String() string {
 func (*MirrorReply) ProtoMessage() {}
 
 func (x *MirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[110]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9963,7 +10093,7 @@ func (x *MirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorReply.ProtoReflect.Descriptor instead.
 func (*MirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{110}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *MirrorReply) GetMirror() *Mirror {
@@ -9982,7 +10112,7 @@ type ListMirrorsRequest struct {
 
 func (x *ListMirrorsRequest) Reset() {
 	*x = ListMirrorsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9994,7 +10124,7 @@ func (x *ListMirrorsRequest) String() string {
 func (*ListMirrorsRequest) ProtoMessage() {}
 
 func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[111]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10007,7 +10137,7 @@ func (x *ListMirrorsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsRequest.ProtoReflect.Descriptor instead.
 func (*ListMirrorsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{111}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
 }
 
 // The mirrors.
@@ -10021,7 +10151,7 @@ type ListMirrorsReply struct {
 
 func (x *ListMirrorsReply) Reset() {
 	*x = ListMirrorsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10033,7 +10163,7 @@ func (x *ListMirrorsReply) String() string {
 func (*ListMirrorsReply) ProtoMessage() {}
 
 func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[112]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10046,7 +10176,7 @@ func (x *ListMirrorsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListMirrorsReply.ProtoReflect.Descriptor instead.
 func (*ListMirrorsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{112}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *ListMirrorsReply) GetMirrors() []*Mirror {
@@ -10067,7 +10197,7 @@ type DeleteMirrorRequest struct {
 
 func (x *DeleteMirrorRequest) Reset() {
 	*x = DeleteMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10079,7 +10209,7 @@ func (x *DeleteMirrorRequest) String() string {
 func (*DeleteMirrorRequest) ProtoMessage() {}
 
 func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[113]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10092,7 +10222,7 @@ func (x *DeleteMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorRequest.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{113}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *DeleteMirrorRequest) GetName() string {
@@ -10111,7 +10241,7 @@ type DeleteMirrorReply struct {
 
 func (x *DeleteMirrorReply) Reset() {
 	*x = DeleteMirrorReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10123,7 +10253,7 @@ func (x *DeleteMirrorReply) String() string {
 func (*DeleteMirrorReply) ProtoMessage() {}
 
 func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[114]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10136,7 +10266,7 @@ func (x *DeleteMirrorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteMirrorReply.ProtoReflect.Descriptor instead.
 func (*DeleteMirrorReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{114}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
 }
 
 // From another cluster: describes a topic, if the caller may mirror it.
@@ -10152,7 +10282,7 @@ type GetMirrorSourceRequest struct {
 
 func (x *GetMirrorSourceRequest) Reset() {
 	*x = GetMirrorSourceRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10164,7 +10294,7 @@ func (x *GetMirrorSourceRequest) String() string {
 func (*GetMirrorSourceRequest) ProtoMessage() {}
 
 func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[115]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10177,7 +10307,7 @@ func (x *GetMirrorSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetMirrorSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetMirrorSourceRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{115}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *GetMirrorSourceRequest) GetTopic() string {
@@ -10215,7 +10345,7 @@ type MirrorSource struct {
 
 func (x *MirrorSource) Reset() {
 	*x = MirrorSource{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10227,7 +10357,7 @@ func (x *MirrorSource) String() string {
 func (*MirrorSource) ProtoMessage() {}
 
 func (x *MirrorSource) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[116]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10240,7 +10370,7 @@ func (x *MirrorSource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorSource.ProtoReflect.Descriptor instead.
 func (*MirrorSource) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{116}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *MirrorSource) GetSite() string {
@@ -10304,7 +10434,7 @@ type MirrorCheckpoint struct {
 
 func (x *MirrorCheckpoint) Reset() {
 	*x = MirrorCheckpoint{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10316,7 +10446,7 @@ func (x *MirrorCheckpoint) String() string {
 func (*MirrorCheckpoint) ProtoMessage() {}
 
 func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[117]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10329,7 +10459,7 @@ func (x *MirrorCheckpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCheckpoint.ProtoReflect.Descriptor instead.
 func (*MirrorCheckpoint) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{117}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *MirrorCheckpoint) GetQueue() uint32 {
@@ -10388,7 +10518,7 @@ type BrowseForMirrorRequest struct {
 
 func (x *BrowseForMirrorRequest) Reset() {
 	*x = BrowseForMirrorRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10400,7 +10530,7 @@ func (x *BrowseForMirrorRequest) String() string {
 func (*BrowseForMirrorRequest) ProtoMessage() {}
 
 func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[118]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10413,7 +10543,7 @@ func (x *BrowseForMirrorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BrowseForMirrorRequest.ProtoReflect.Descriptor instead.
 func (*BrowseForMirrorRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{118}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *BrowseForMirrorRequest) GetTopic() string {
@@ -10475,7 +10605,7 @@ type MirrorOrigin struct {
 
 func (x *MirrorOrigin) Reset() {
 	*x = MirrorOrigin{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10487,7 +10617,7 @@ func (x *MirrorOrigin) String() string {
 func (*MirrorOrigin) ProtoMessage() {}
 
 func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[119]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10500,7 +10630,7 @@ func (x *MirrorOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorOrigin.ProtoReflect.Descriptor instead.
 func (*MirrorOrigin) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{119}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *MirrorOrigin) GetSite() string {
@@ -10548,7 +10678,7 @@ type MirrorCopy struct {
 
 func (x *MirrorCopy) Reset() {
 	*x = MirrorCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10560,7 +10690,7 @@ func (x *MirrorCopy) String() string {
 func (*MirrorCopy) ProtoMessage() {}
 
 func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[120]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10573,7 +10703,7 @@ func (x *MirrorCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorCopy.ProtoReflect.Descriptor instead.
 func (*MirrorCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{120}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *MirrorCopy) GetOrigin() *MirrorOrigin {
@@ -10619,7 +10749,7 @@ type MirrorBatch struct {
 
 func (x *MirrorBatch) Reset() {
 	*x = MirrorBatch{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10631,7 +10761,7 @@ func (x *MirrorBatch) String() string {
 func (*MirrorBatch) ProtoMessage() {}
 
 func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[121]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10644,7 +10774,7 @@ func (x *MirrorBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorBatch.ProtoReflect.Descriptor instead.
 func (*MirrorBatch) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{121}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *MirrorBatch) GetCopy() *MirrorCopy {
@@ -10685,7 +10815,7 @@ type MirrorFinished struct {
 
 func (x *MirrorFinished) Reset() {
 	*x = MirrorFinished{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10697,7 +10827,7 @@ func (x *MirrorFinished) String() string {
 func (*MirrorFinished) ProtoMessage() {}
 
 func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[122]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10710,7 +10840,7 @@ func (x *MirrorFinished) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorFinished.ProtoReflect.Descriptor instead.
 func (*MirrorFinished) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{122}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *MirrorFinished) GetGroup() string {
@@ -10767,7 +10897,7 @@ type MirrorPage struct {
 
 func (x *MirrorPage) Reset() {
 	*x = MirrorPage{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10779,7 +10909,7 @@ func (x *MirrorPage) String() string {
 func (*MirrorPage) ProtoMessage() {}
 
 func (x *MirrorPage) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[123]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10792,7 +10922,7 @@ func (x *MirrorPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MirrorPage.ProtoReflect.Descriptor instead.
 func (*MirrorPage) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{123}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *MirrorPage) GetTopic() *MirrorSource {
@@ -10890,7 +11020,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10902,7 +11032,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[124]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10915,7 +11045,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{124}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Webhook) GetName() string {
@@ -11052,7 +11182,7 @@ type CreateWebhookRequest struct {
 
 func (x *CreateWebhookRequest) Reset() {
 	*x = CreateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11064,7 +11194,7 @@ func (x *CreateWebhookRequest) String() string {
 func (*CreateWebhookRequest) ProtoMessage() {}
 
 func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[125]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11077,7 +11207,7 @@ func (x *CreateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*CreateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{125}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *CreateWebhookRequest) GetName() string {
@@ -11173,7 +11303,7 @@ type UpdateWebhookRequest struct {
 
 func (x *UpdateWebhookRequest) Reset() {
 	*x = UpdateWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11185,7 +11315,7 @@ func (x *UpdateWebhookRequest) String() string {
 func (*UpdateWebhookRequest) ProtoMessage() {}
 
 func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[126]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11198,7 +11328,7 @@ func (x *UpdateWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateWebhookRequest.ProtoReflect.Descriptor instead.
 func (*UpdateWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{126}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *UpdateWebhookRequest) GetName() string {
@@ -11263,7 +11393,7 @@ type GetWebhookRequest struct {
 
 func (x *GetWebhookRequest) Reset() {
 	*x = GetWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11275,7 +11405,7 @@ func (x *GetWebhookRequest) String() string {
 func (*GetWebhookRequest) ProtoMessage() {}
 
 func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[127]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11288,7 +11418,7 @@ func (x *GetWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetWebhookRequest.ProtoReflect.Descriptor instead.
 func (*GetWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{127}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *GetWebhookRequest) GetName() string {
@@ -11316,7 +11446,7 @@ type WebhookReply struct {
 
 func (x *WebhookReply) Reset() {
 	*x = WebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11328,7 +11458,7 @@ func (x *WebhookReply) String() string {
 func (*WebhookReply) ProtoMessage() {}
 
 func (x *WebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[128]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11341,7 +11471,7 @@ func (x *WebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookReply.ProtoReflect.Descriptor instead.
 func (*WebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{128}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *WebhookReply) GetWebhook() *Webhook {
@@ -11364,7 +11494,7 @@ type DeleteWebhookRequest struct {
 
 func (x *DeleteWebhookRequest) Reset() {
 	*x = DeleteWebhookRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11376,7 +11506,7 @@ func (x *DeleteWebhookRequest) String() string {
 func (*DeleteWebhookRequest) ProtoMessage() {}
 
 func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[129]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11389,7 +11519,7 @@ func (x *DeleteWebhookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookRequest.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{129}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *DeleteWebhookRequest) GetName() string {
@@ -11415,7 +11545,7 @@ type DeleteWebhookReply struct {
 
 func (x *DeleteWebhookReply) Reset() {
 	*x = DeleteWebhookReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11427,7 +11557,7 @@ func (x *DeleteWebhookReply) String() string {
 func (*DeleteWebhookReply) ProtoMessage() {}
 
 func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[130]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11440,7 +11570,7 @@ func (x *DeleteWebhookReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteWebhookReply.ProtoReflect.Descriptor instead.
 func (*DeleteWebhookReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{130}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
 }
 
 // Lists the webhooks of the groups that the caller may see.
@@ -11452,7 +11582,7 @@ type ListWebhooksRequest struct {
 
 func (x *ListWebhooksRequest) Reset() {
 	*x = ListWebhooksRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11464,7 +11594,7 @@ func (x *ListWebhooksRequest) String() string {
 func (*ListWebhooksRequest) ProtoMessage() {}
 
 func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[131]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11477,7 +11607,7 @@ func (x *ListWebhooksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksRequest.ProtoReflect.Descriptor instead.
 func (*ListWebhooksRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{131}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
 }
 
 // The webhooks.
@@ -11491,7 +11621,7 @@ type ListWebhooksReply struct {
 
 func (x *ListWebhooksReply) Reset() {
 	*x = ListWebhooksReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11503,7 +11633,7 @@ func (x *ListWebhooksReply) String() string {
 func (*ListWebhooksReply) ProtoMessage() {}
 
 func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[132]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11516,7 +11646,7 @@ func (x *ListWebhooksReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWebhooksReply.ProtoReflect.Descriptor instead.
 func (*ListWebhooksReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{132}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *ListWebhooksReply) GetWebhooks() []*Webhook {
@@ -11551,7 +11681,7 @@ type Quotas struct {
 
 func (x *Quotas) Reset() {
 	*x = Quotas{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11563,7 +11693,7 @@ func (x *Quotas) String() string {
 func (*Quotas) ProtoMessage() {}
 
 func (x *Quotas) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[133]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11576,7 +11706,7 @@ func (x *Quotas) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Quotas.ProtoReflect.Descriptor instead.
 func (*Quotas) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{133}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *Quotas) GetMessagesPerSecond() uint64 {
@@ -11643,7 +11773,7 @@ type Account struct {
 
 func (x *Account) Reset() {
 	*x = Account{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11655,7 +11785,7 @@ func (x *Account) String() string {
 func (*Account) ProtoMessage() {}
 
 func (x *Account) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[134]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11668,7 +11798,7 @@ func (x *Account) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Account.ProtoReflect.Descriptor instead.
 func (*Account) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{134}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *Account) GetName() string {
@@ -11705,7 +11835,7 @@ type CreateTenantRequest struct {
 
 func (x *CreateTenantRequest) Reset() {
 	*x = CreateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11717,7 +11847,7 @@ func (x *CreateTenantRequest) String() string {
 func (*CreateTenantRequest) ProtoMessage() {}
 
 func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[135]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11730,7 +11860,7 @@ func (x *CreateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantRequest.ProtoReflect.Descriptor instead.
 func (*CreateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{135}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *CreateTenantRequest) GetName() string {
@@ -11758,7 +11888,7 @@ type CreateTenantReply struct {
 
 func (x *CreateTenantReply) Reset() {
 	*x = CreateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11770,7 +11900,7 @@ func (x *CreateTenantReply) String() string {
 func (*CreateTenantReply) ProtoMessage() {}
 
 func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[136]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11783,7 +11913,7 @@ func (x *CreateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateTenantReply.ProtoReflect.Descriptor instead.
 func (*CreateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{136}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *CreateTenantReply) GetTenant() *Account {
@@ -11806,7 +11936,7 @@ type UpdateTenantRequest struct {
 
 func (x *UpdateTenantRequest) Reset() {
 	*x = UpdateTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11818,7 +11948,7 @@ func (x *UpdateTenantRequest) String() string {
 func (*UpdateTenantRequest) ProtoMessage() {}
 
 func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[137]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11831,7 +11961,7 @@ func (x *UpdateTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantRequest.ProtoReflect.Descriptor instead.
 func (*UpdateTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{137}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *UpdateTenantRequest) GetName() string {
@@ -11859,7 +11989,7 @@ type UpdateTenantReply struct {
 
 func (x *UpdateTenantReply) Reset() {
 	*x = UpdateTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11871,7 +12001,7 @@ func (x *UpdateTenantReply) String() string {
 func (*UpdateTenantReply) ProtoMessage() {}
 
 func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[138]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11884,7 +12014,7 @@ func (x *UpdateTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateTenantReply.ProtoReflect.Descriptor instead.
 func (*UpdateTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{138}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *UpdateTenantReply) GetTenant() *Account {
@@ -11905,7 +12035,7 @@ type DeleteTenantRequest struct {
 
 func (x *DeleteTenantRequest) Reset() {
 	*x = DeleteTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11917,7 +12047,7 @@ func (x *DeleteTenantRequest) String() string {
 func (*DeleteTenantRequest) ProtoMessage() {}
 
 func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[139]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11930,7 +12060,7 @@ func (x *DeleteTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantRequest.ProtoReflect.Descriptor instead.
 func (*DeleteTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{139}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *DeleteTenantRequest) GetName() string {
@@ -11949,7 +12079,7 @@ type DeleteTenantReply struct {
 
 func (x *DeleteTenantReply) Reset() {
 	*x = DeleteTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11961,7 +12091,7 @@ func (x *DeleteTenantReply) String() string {
 func (*DeleteTenantReply) ProtoMessage() {}
 
 func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[140]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11974,7 +12104,7 @@ func (x *DeleteTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteTenantReply.ProtoReflect.Descriptor instead.
 func (*DeleteTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{140}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
 }
 
 // Lists the tenants that the caller may see.
@@ -11986,7 +12116,7 @@ type ListTenantsRequest struct {
 
 func (x *ListTenantsRequest) Reset() {
 	*x = ListTenantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11998,7 +12128,7 @@ func (x *ListTenantsRequest) String() string {
 func (*ListTenantsRequest) ProtoMessage() {}
 
 func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[141]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12011,7 +12141,7 @@ func (x *ListTenantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsRequest.ProtoReflect.Descriptor instead.
 func (*ListTenantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{141}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
 }
 
 // The tenants.
@@ -12025,7 +12155,7 @@ type ListTenantsReply struct {
 
 func (x *ListTenantsReply) Reset() {
 	*x = ListTenantsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12037,7 +12167,7 @@ func (x *ListTenantsReply) String() string {
 func (*ListTenantsReply) ProtoMessage() {}
 
 func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[142]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12050,7 +12180,7 @@ func (x *ListTenantsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListTenantsReply.ProtoReflect.Descriptor instead.
 func (*ListTenantsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{142}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
 }
 
 func (x *ListTenantsReply) GetTenants() []*Account {
@@ -12071,7 +12201,7 @@ type GetTenantRequest struct {
 
 func (x *GetTenantRequest) Reset() {
 	*x = GetTenantRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12083,7 +12213,7 @@ func (x *GetTenantRequest) String() string {
 func (*GetTenantRequest) ProtoMessage() {}
 
 func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[143]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12096,7 +12226,7 @@ func (x *GetTenantRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantRequest.ProtoReflect.Descriptor instead.
 func (*GetTenantRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{143}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
 }
 
 func (x *GetTenantRequest) GetName() string {
@@ -12121,7 +12251,7 @@ type GetTenantReply struct {
 
 func (x *GetTenantReply) Reset() {
 	*x = GetTenantReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12133,7 +12263,7 @@ func (x *GetTenantReply) String() string {
 func (*GetTenantReply) ProtoMessage() {}
 
 func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[144]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12146,7 +12276,7 @@ func (x *GetTenantReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetTenantReply.ProtoReflect.Descriptor instead.
 func (*GetTenantReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{144}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
 }
 
 func (x *GetTenantReply) GetTenant() *Account {
@@ -12183,7 +12313,7 @@ type UpdateUserQuotasRequest struct {
 
 func (x *UpdateUserQuotasRequest) Reset() {
 	*x = UpdateUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12195,7 +12325,7 @@ func (x *UpdateUserQuotasRequest) String() string {
 func (*UpdateUserQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[145]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12208,7 +12338,7 @@ func (x *UpdateUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{145}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
 }
 
 func (x *UpdateUserQuotasRequest) GetName() string {
@@ -12236,7 +12366,7 @@ type UpdateUserQuotasReply struct {
 
 func (x *UpdateUserQuotasReply) Reset() {
 	*x = UpdateUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12248,7 +12378,7 @@ func (x *UpdateUserQuotasReply) String() string {
 func (*UpdateUserQuotasReply) ProtoMessage() {}
 
 func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[146]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12261,7 +12391,7 @@ func (x *UpdateUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*UpdateUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{146}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
 }
 
 func (x *UpdateUserQuotasReply) GetUser() *Account {
@@ -12282,7 +12412,7 @@ type GetUserQuotasRequest struct {
 
 func (x *GetUserQuotasRequest) Reset() {
 	*x = GetUserQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12294,7 +12424,7 @@ func (x *GetUserQuotasRequest) String() string {
 func (*GetUserQuotasRequest) ProtoMessage() {}
 
 func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[147]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12307,7 +12437,7 @@ func (x *GetUserQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{147}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
 }
 
 func (x *GetUserQuotasRequest) GetName() string {
@@ -12328,7 +12458,7 @@ type GetUserQuotasReply struct {
 
 func (x *GetUserQuotasReply) Reset() {
 	*x = GetUserQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12340,7 +12470,7 @@ func (x *GetUserQuotasReply) String() string {
 func (*GetUserQuotasReply) ProtoMessage() {}
 
 func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[148]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12353,7 +12483,7 @@ func (x *GetUserQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserQuotasReply.ProtoReflect.Descriptor instead.
 func (*GetUserQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{148}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
 }
 
 func (x *GetUserQuotasReply) GetUser() *Account {
@@ -12372,7 +12502,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12384,7 +12514,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[149]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12397,7 +12527,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{149}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
 }
 
 // The cluster as the responding node sees it.
@@ -12419,7 +12549,7 @@ type GetClusterStatusReply struct {
 
 func (x *GetClusterStatusReply) Reset() {
 	*x = GetClusterStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12431,7 +12561,7 @@ func (x *GetClusterStatusReply) String() string {
 func (*GetClusterStatusReply) ProtoMessage() {}
 
 func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[150]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12444,7 +12574,7 @@ func (x *GetClusterStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusReply.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{150}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
 }
 
 func (x *GetClusterStatusReply) GetCluster() string {
@@ -12505,7 +12635,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12517,7 +12647,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[151]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12530,7 +12660,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{151}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
 }
 
 func (x *NodeStatus) GetNode() string {
@@ -12607,7 +12737,7 @@ type ShardStatus struct {
 
 func (x *ShardStatus) Reset() {
 	*x = ShardStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12619,7 +12749,7 @@ func (x *ShardStatus) String() string {
 func (*ShardStatus) ProtoMessage() {}
 
 func (x *ShardStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[152]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12632,7 +12762,7 @@ func (x *ShardStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardStatus.ProtoReflect.Descriptor instead.
 func (*ShardStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{152}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
 }
 
 func (x *ShardStatus) GetShard() uint32 {
@@ -12700,7 +12830,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12712,7 +12842,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[153]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12725,7 +12855,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{153}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
 }
 
 // All nodes known to the responding node. For a node's own report, call GetNode on that node.
@@ -12743,7 +12873,7 @@ type ListNodesReply struct {
 
 func (x *ListNodesReply) Reset() {
 	*x = ListNodesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12755,7 +12885,7 @@ func (x *ListNodesReply) String() string {
 func (*ListNodesReply) ProtoMessage() {}
 
 func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[154]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12768,7 +12898,7 @@ func (x *ListNodesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesReply.ProtoReflect.Descriptor instead.
 func (*ListNodesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{154}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
 }
 
 func (x *ListNodesReply) GetCluster() string {
@@ -12806,7 +12936,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12818,7 +12948,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[155]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12831,7 +12961,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{155}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -12863,7 +12993,7 @@ type GetNodeReply struct {
 
 func (x *GetNodeReply) Reset() {
 	*x = GetNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12875,7 +13005,7 @@ func (x *GetNodeReply) String() string {
 func (*GetNodeReply) ProtoMessage() {}
 
 func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[156]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12888,7 +13018,7 @@ func (x *GetNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeReply.ProtoReflect.Descriptor instead.
 func (*GetNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{156}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
 }
 
 func (x *GetNodeReply) GetCluster() string {
@@ -12997,7 +13127,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13009,7 +13139,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[157]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13022,7 +13152,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{157}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
 }
 
 func (x *NodeReport) GetVersion() string {
@@ -13278,7 +13408,7 @@ type UpgradeStatus struct {
 
 func (x *UpgradeStatus) Reset() {
 	*x = UpgradeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13290,7 +13420,7 @@ func (x *UpgradeStatus) String() string {
 func (*UpgradeStatus) ProtoMessage() {}
 
 func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[158]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13303,7 +13433,7 @@ func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStatus.ProtoReflect.Descriptor instead.
 func (*UpgradeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{158}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
 }
 
 func (x *UpgradeStatus) GetHolds() bool {
@@ -13344,7 +13474,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13356,7 +13486,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[159]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13369,7 +13499,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{159}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
 }
 
 func (x *NodeLoad) GetBusyPercent() uint32 {
@@ -13410,7 +13540,7 @@ type BusyTopic struct {
 
 func (x *BusyTopic) Reset() {
 	*x = BusyTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13422,7 +13552,7 @@ func (x *BusyTopic) String() string {
 func (*BusyTopic) ProtoMessage() {}
 
 func (x *BusyTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13435,7 +13565,7 @@ func (x *BusyTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyTopic.ProtoReflect.Descriptor instead.
 func (*BusyTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *BusyTopic) GetTopic() string {
@@ -13491,7 +13621,7 @@ type NodeSetup struct {
 
 func (x *NodeSetup) Reset() {
 	*x = NodeSetup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13503,7 +13633,7 @@ func (x *NodeSetup) String() string {
 func (*NodeSetup) ProtoMessage() {}
 
 func (x *NodeSetup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13516,7 +13646,7 @@ func (x *NodeSetup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSetup.ProtoReflect.Descriptor instead.
 func (*NodeSetup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *NodeSetup) GetPublicListeners() []string {
@@ -13581,7 +13711,7 @@ type NodeZone struct {
 
 func (x *NodeZone) Reset() {
 	*x = NodeZone{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13593,7 +13723,7 @@ func (x *NodeZone) String() string {
 func (*NodeZone) ProtoMessage() {}
 
 func (x *NodeZone) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13606,7 +13736,7 @@ func (x *NodeZone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeZone.ProtoReflect.Descriptor instead.
 func (*NodeZone) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *NodeZone) GetNode() string {
@@ -13640,7 +13770,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13652,7 +13782,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13665,7 +13795,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -13711,7 +13841,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13723,7 +13853,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13736,7 +13866,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -13775,7 +13905,7 @@ type BlockedKey struct {
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13787,7 +13917,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13800,7 +13930,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -13842,7 +13972,7 @@ type StalledConsumers struct {
 
 func (x *StalledConsumers) Reset() {
 	*x = StalledConsumers{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13854,7 +13984,7 @@ func (x *StalledConsumers) String() string {
 func (*StalledConsumers) ProtoMessage() {}
 
 func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13867,7 +13997,7 @@ func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledConsumers.ProtoReflect.Descriptor instead.
 func (*StalledConsumers) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *StalledConsumers) GetGroup() string {
@@ -13911,7 +14041,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13923,7 +14053,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13936,7 +14066,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -13966,7 +14096,7 @@ type UnprotectedGroup struct {
 
 func (x *UnprotectedGroup) Reset() {
 	*x = UnprotectedGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13978,7 +14108,7 @@ func (x *UnprotectedGroup) String() string {
 func (*UnprotectedGroup) ProtoMessage() {}
 
 func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13991,7 +14121,7 @@ func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnprotectedGroup.ProtoReflect.Descriptor instead.
 func (*UnprotectedGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *UnprotectedGroup) GetGroup() string {
@@ -14019,7 +14149,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14031,7 +14161,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14044,7 +14174,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -14073,7 +14203,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14085,7 +14215,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14098,7 +14228,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -14179,7 +14309,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14191,7 +14321,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14204,7 +14334,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -14335,7 +14465,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14347,7 +14477,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14360,7 +14490,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -14380,7 +14510,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14392,7 +14522,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14405,7 +14535,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -14451,7 +14581,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14463,7 +14593,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14476,7 +14606,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -14519,7 +14649,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14531,7 +14661,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14544,7 +14674,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -14603,7 +14733,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14615,7 +14745,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14628,7 +14758,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -14700,7 +14830,7 @@ type GroupLag struct {
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14712,7 +14842,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14725,7 +14855,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -14795,7 +14925,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14807,7 +14937,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14820,7 +14950,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -14845,7 +14975,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14857,7 +14987,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14870,7 +15000,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -14907,7 +15037,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14919,7 +15049,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14932,7 +15062,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -14962,7 +15092,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14974,7 +15104,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14987,7 +15117,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -15019,7 +15149,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15031,7 +15161,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15044,7 +15174,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -15081,7 +15211,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15093,7 +15223,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15106,7 +15236,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -15136,7 +15266,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15148,7 +15278,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15161,7 +15291,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -15199,7 +15329,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15211,7 +15341,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15224,7 +15354,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -15280,7 +15410,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15292,7 +15422,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15305,7 +15435,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -15324,7 +15454,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15336,7 +15466,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15349,7 +15479,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 // Asks for a page of a captured shard.
@@ -15375,7 +15505,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15387,7 +15517,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15400,7 +15530,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -15469,7 +15599,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15481,7 +15611,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15494,7 +15624,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -15536,7 +15666,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15548,7 +15678,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15561,7 +15691,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -15580,7 +15710,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15592,7 +15722,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15605,7 +15735,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -15619,7 +15749,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15631,7 +15761,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15644,7 +15774,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -15669,7 +15799,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15681,7 +15811,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15694,7 +15824,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -15749,7 +15879,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15761,7 +15891,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15774,7 +15904,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -15875,7 +16005,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15887,7 +16017,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15900,7 +16030,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -15982,7 +16112,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15994,7 +16124,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16007,7 +16137,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -16125,7 +16255,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16137,7 +16267,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16150,7 +16280,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -16198,7 +16328,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16210,7 +16340,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16223,7 +16353,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -16270,7 +16400,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16282,7 +16412,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16295,7 +16425,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -16332,7 +16462,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16344,7 +16474,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16357,7 +16487,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -16387,7 +16517,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16399,7 +16529,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16412,7 +16542,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -16449,7 +16579,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16461,7 +16591,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16474,7 +16604,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -16528,7 +16658,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16540,7 +16670,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16553,7 +16683,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -16592,7 +16722,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16604,7 +16734,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16617,7 +16747,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -16654,7 +16784,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16666,7 +16796,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16679,7 +16809,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -16710,7 +16840,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16722,7 +16852,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16735,7 +16865,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -16765,7 +16895,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16777,7 +16907,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16790,7 +16920,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -16822,7 +16952,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16834,7 +16964,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16847,7 +16977,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -16886,7 +17016,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16898,7 +17028,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16911,7 +17041,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -16948,7 +17078,7 @@ type SetZonesRequest struct {
 
 func (x *SetZonesRequest) Reset() {
 	*x = SetZonesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16960,7 +17090,7 @@ func (x *SetZonesRequest) String() string {
 func (*SetZonesRequest) ProtoMessage() {}
 
 func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16973,7 +17103,7 @@ func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesRequest.ProtoReflect.Descriptor instead.
 func (*SetZonesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *SetZonesRequest) GetZones() []*NodeZone {
@@ -17003,7 +17133,7 @@ type SetZonesReply struct {
 
 func (x *SetZonesReply) Reset() {
 	*x = SetZonesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17015,7 +17145,7 @@ func (x *SetZonesReply) String() string {
 func (*SetZonesReply) ProtoMessage() {}
 
 func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17028,7 +17158,7 @@ func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesReply.ProtoReflect.Descriptor instead.
 func (*SetZonesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *SetZonesReply) GetSteps() []*PlanStep {
@@ -17057,7 +17187,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17069,7 +17199,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17082,7 +17212,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *FinishUpgradeRequest) GetDryRun() bool {
@@ -17103,7 +17233,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17115,7 +17245,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17128,7 +17258,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *FinishUpgradeReply) GetFeatures() []string {
@@ -17151,7 +17281,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17163,7 +17293,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17176,7 +17306,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -17204,7 +17334,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17216,7 +17346,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17229,7 +17359,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -17250,7 +17380,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17262,7 +17392,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17275,7 +17405,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -17294,7 +17424,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17306,7 +17436,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17319,7 +17449,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 // Lists node operations.
@@ -17335,7 +17465,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17347,7 +17477,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17360,7 +17490,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -17388,7 +17518,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17400,7 +17530,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17413,7 +17543,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -17434,7 +17564,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17446,7 +17576,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17459,7 +17589,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -17480,7 +17610,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17492,7 +17622,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17505,7 +17635,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -17528,7 +17658,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17540,7 +17670,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17553,7 +17683,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -17583,7 +17713,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17595,7 +17725,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17608,7 +17738,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -17635,7 +17765,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17647,7 +17777,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17660,7 +17790,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 // The cluster's CA.
@@ -17674,7 +17804,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17686,7 +17816,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17699,7 +17829,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -17738,7 +17868,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17750,7 +17880,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17763,7 +17893,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -17856,7 +17986,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17868,7 +17998,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17881,7 +18011,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -17960,7 +18090,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17972,7 +18102,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17985,7 +18115,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *Setting) GetName() string {
@@ -18018,7 +18148,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18030,7 +18160,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18043,7 +18173,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 func (x *Grant) GetPermission() string {
@@ -18082,7 +18212,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18094,7 +18224,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18107,7 +18237,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -18150,7 +18280,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18162,7 +18292,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18175,7 +18305,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *User) GetName() string {
@@ -18224,7 +18354,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18236,7 +18366,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18249,7 +18379,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -18280,7 +18410,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18292,7 +18422,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18305,7 +18435,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -18364,7 +18494,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18376,7 +18506,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18389,7 +18519,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -18440,7 +18570,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18452,7 +18582,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18465,7 +18595,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -18493,7 +18623,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18505,7 +18635,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18518,7 +18648,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -18537,7 +18667,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18549,7 +18679,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18562,7 +18692,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -18576,7 +18706,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18588,7 +18718,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18601,7 +18731,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -18622,7 +18752,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18634,7 +18764,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18647,7 +18777,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -18670,7 +18800,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18682,7 +18812,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18695,7 +18825,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -18723,7 +18853,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18735,7 +18865,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18748,7 +18878,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -18769,7 +18899,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18781,7 +18911,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18794,7 +18924,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -18815,7 +18945,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18827,7 +18957,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18840,7 +18970,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -18863,7 +18993,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18875,7 +19005,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18888,7 +19018,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -18916,7 +19046,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18928,7 +19058,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18941,7 +19071,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -18964,7 +19094,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18976,7 +19106,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18989,7 +19119,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -19019,7 +19149,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19031,7 +19161,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19044,7 +19174,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -19078,7 +19208,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19090,7 +19220,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19103,7 +19233,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -19143,7 +19273,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19155,7 +19285,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19168,7 +19298,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -19180,7 +19310,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19192,7 +19322,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19205,7 +19335,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
 }
 
 // The mode and the caller.
@@ -19227,7 +19357,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19239,7 +19369,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19252,7 +19382,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -19308,7 +19438,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19320,7 +19450,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19333,7 +19463,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -19377,7 +19507,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19389,7 +19519,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19402,7 +19532,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -19655,7 +19785,16 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\atime_ms\x18\x03 \x01(\x03R\x06timeMs\"(\n" +
 	"\x12DeleteGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x12\n" +
-	"\x10DeleteGroupReply\"Z\n" +
+	"\x10DeleteGroupReply\"X\n" +
+	"\x11LeaveTopicRequest\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x17\n" +
+	"\adry_run\x18\x03 \x01(\bR\x06dryRun\"k\n" +
+	"\x0fLeaveTopicReply\x12\x16\n" +
+	"\x06unread\x18\x01 \x01(\x04R\x06unread\x12!\n" +
+	"\fdead_letters\x18\x02 \x01(\x04R\vdeadLetters\x12\x1d\n" +
+	"\n" +
+	"was_member\x18\x03 \x01(\bR\twasMember\"Z\n" +
 	"\x16ListDeadLettersRequest\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x14\n" +
@@ -20945,7 +21084,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x15AUTH_MODE_UNSPECIFIED\x10\x00\x12\x11\n" +
 	"\rAUTH_MODE_OFF\x10\x01\x12\x18\n" +
 	"\x14AUTH_MODE_AUDIT_ONLY\x10\x02\x12\x17\n" +
-	"\x13AUTH_MODE_ENFORCING\x10\x032\xbc>\n" +
+	"\x13AUTH_MODE_ENFORCING\x10\x032\x86?\n" +
 	"\x05Admin\x12K\n" +
 	"\vCreateTopic\x12\x1e.tallymq.v1.CreateTopicRequest\x1a\x1c.tallymq.v1.CreateTopicReply\x12K\n" +
 	"\vUpdateTopic\x12\x1e.tallymq.v1.UpdateTopicRequest\x1a\x1c.tallymq.v1.UpdateTopicReply\x12K\n" +
@@ -20962,7 +21101,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\n" +
 	"ListGroups\x12\x1d.tallymq.v1.ListGroupsRequest\x1a\x1b.tallymq.v1.ListGroupsReply\x12B\n" +
 	"\bGetGroup\x12\x1b.tallymq.v1.GetGroupRequest\x1a\x19.tallymq.v1.GetGroupReply\x12K\n" +
-	"\vDeleteGroup\x12\x1e.tallymq.v1.DeleteGroupRequest\x1a\x1c.tallymq.v1.DeleteGroupReply\x12l\n" +
+	"\vDeleteGroup\x12\x1e.tallymq.v1.DeleteGroupRequest\x1a\x1c.tallymq.v1.DeleteGroupReply\x12H\n" +
+	"\n" +
+	"LeaveTopic\x12\x1d.tallymq.v1.LeaveTopicRequest\x1a\x1b.tallymq.v1.LeaveTopicReply\x12l\n" +
 	"\x16ListUnfinishedMessages\x12).tallymq.v1.ListUnfinishedMessagesRequest\x1a'.tallymq.v1.ListUnfinishedMessagesReply\x12Q\n" +
 	"\rRetryMessages\x12 .tallymq.v1.RetryMessagesRequest\x1a\x1e.tallymq.v1.RetryMessagesReply\x12W\n" +
 	"\x0fListDeadLetters\x12\".tallymq.v1.ListDeadLettersRequest\x1a .tallymq.v1.ListDeadLettersReply\x12]\n" +
@@ -21079,7 +21220,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 254)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 256)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
@@ -21135,227 +21276,229 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*GetGroupReply)(nil),                 // 51: tallymq.v1.GetGroupReply
 	(*DeleteGroupRequest)(nil),            // 52: tallymq.v1.DeleteGroupRequest
 	(*DeleteGroupReply)(nil),              // 53: tallymq.v1.DeleteGroupReply
-	(*ListDeadLettersRequest)(nil),        // 54: tallymq.v1.ListDeadLettersRequest
-	(*ListDeadLettersReply)(nil),          // 55: tallymq.v1.ListDeadLettersReply
-	(*DeleteDeadLettersRequest)(nil),      // 56: tallymq.v1.DeleteDeadLettersRequest
-	(*DeleteDeadLettersReply)(nil),        // 57: tallymq.v1.DeleteDeadLettersReply
-	(*BrowseDeadLettersRequest)(nil),      // 58: tallymq.v1.BrowseDeadLettersRequest
-	(*BrowseDeadLettersReply)(nil),        // 59: tallymq.v1.BrowseDeadLettersReply
-	(*RedriveDeadLettersRequest)(nil),     // 60: tallymq.v1.RedriveDeadLettersRequest
-	(*RedriveUnlessOvertakenRequest)(nil), // 61: tallymq.v1.RedriveUnlessOvertakenRequest
-	(*ScanGroupRequest)(nil),              // 62: tallymq.v1.ScanGroupRequest
-	(*ScanGroupReply)(nil),                // 63: tallymq.v1.ScanGroupReply
-	(*TraceTransactionsRequest)(nil),      // 64: tallymq.v1.TraceTransactionsRequest
-	(*TraceQueueRequest)(nil),             // 65: tallymq.v1.TraceQueueRequest
-	(*TraceReply)(nil),                    // 66: tallymq.v1.TraceReply
-	(*TracedMessage)(nil),                 // 67: tallymq.v1.TracedMessage
-	(*TracedDelivery)(nil),                // 68: tallymq.v1.TracedDelivery
-	(*ScannedMessage)(nil),                // 69: tallymq.v1.ScannedMessage
-	(*RedeliverMessagesRequest)(nil),      // 70: tallymq.v1.RedeliverMessagesRequest
-	(*RedeliverMessagesReply)(nil),        // 71: tallymq.v1.RedeliverMessagesReply
-	(*DiscardDeadLettersRequest)(nil),     // 72: tallymq.v1.DiscardDeadLettersRequest
-	(*HandledDeadLetters)(nil),            // 73: tallymq.v1.HandledDeadLetters
-	(*DeadLetter)(nil),                    // 74: tallymq.v1.DeadLetter
-	(*BrowseRequest)(nil),                 // 75: tallymq.v1.BrowseRequest
-	(*BrowseReply)(nil),                   // 76: tallymq.v1.BrowseReply
-	(*FindMessagesRequest)(nil),           // 77: tallymq.v1.FindMessagesRequest
-	(*FindMessagesReply)(nil),             // 78: tallymq.v1.FindMessagesReply
-	(*GetMessageRequest)(nil),             // 79: tallymq.v1.GetMessageRequest
-	(*GetMessageReply)(nil),               // 80: tallymq.v1.GetMessageReply
-	(*ListMqttSessionsRequest)(nil),       // 81: tallymq.v1.ListMqttSessionsRequest
-	(*ListMqttSessionsReply)(nil),         // 82: tallymq.v1.ListMqttSessionsReply
-	(*MqttSession)(nil),                   // 83: tallymq.v1.MqttSession
-	(*DeleteMqttSessionRequest)(nil),      // 84: tallymq.v1.DeleteMqttSessionRequest
-	(*DeleteMqttSessionReply)(nil),        // 85: tallymq.v1.DeleteMqttSessionReply
-	(*ListRetainedMessagesRequest)(nil),   // 86: tallymq.v1.ListRetainedMessagesRequest
-	(*ListRetainedMessagesReply)(nil),     // 87: tallymq.v1.ListRetainedMessagesReply
-	(*RetainedMessage)(nil),               // 88: tallymq.v1.RetainedMessage
-	(*DeleteRetainedMessageRequest)(nil),  // 89: tallymq.v1.DeleteRetainedMessageRequest
-	(*DeleteRetainedMessageReply)(nil),    // 90: tallymq.v1.DeleteRetainedMessageReply
-	(*ListUnfinishedMessagesRequest)(nil), // 91: tallymq.v1.ListUnfinishedMessagesRequest
-	(*ListUnfinishedMessagesReply)(nil),   // 92: tallymq.v1.ListUnfinishedMessagesReply
-	(*UnfinishedMessage)(nil),             // 93: tallymq.v1.UnfinishedMessage
-	(*RetryMessagesRequest)(nil),          // 94: tallymq.v1.RetryMessagesRequest
-	(*RetryMessagesReply)(nil),            // 95: tallymq.v1.RetryMessagesReply
-	(*ListDelayedMessagesRequest)(nil),    // 96: tallymq.v1.ListDelayedMessagesRequest
-	(*ListDelayedMessagesReply)(nil),      // 97: tallymq.v1.ListDelayedMessagesReply
-	(*DelayedMessage)(nil),                // 98: tallymq.v1.DelayedMessage
-	(*ListConnectionsRequest)(nil),        // 99: tallymq.v1.ListConnectionsRequest
-	(*ListConnectionsReply)(nil),          // 100: tallymq.v1.ListConnectionsReply
-	(*Connection)(nil),                    // 101: tallymq.v1.Connection
-	(*CloseConnectionsRequest)(nil),       // 102: tallymq.v1.CloseConnectionsRequest
-	(*CloseConnectionsReply)(nil),         // 103: tallymq.v1.CloseConnectionsReply
-	(*TopicSpace)(nil),                    // 104: tallymq.v1.TopicSpace
-	(*EraseDeletedRequest)(nil),           // 105: tallymq.v1.EraseDeletedRequest
-	(*EraseDeletedReply)(nil),             // 106: tallymq.v1.EraseDeletedReply
-	(*NodeErasure)(nil),                   // 107: tallymq.v1.NodeErasure
-	(*ListAuditRecordsRequest)(nil),       // 108: tallymq.v1.ListAuditRecordsRequest
-	(*ListAuditRecordsReply)(nil),         // 109: tallymq.v1.ListAuditRecordsReply
-	(*AuditRecord)(nil),                   // 110: tallymq.v1.AuditRecord
-	(*CancelMessageRequest)(nil),          // 111: tallymq.v1.CancelMessageRequest
-	(*CancelMessageReply)(nil),            // 112: tallymq.v1.CancelMessageReply
-	(*Transaction)(nil),                   // 113: tallymq.v1.Transaction
-	(*TransactionEvent)(nil),              // 114: tallymq.v1.TransactionEvent
-	(*ListTransactionsRequest)(nil),       // 115: tallymq.v1.ListTransactionsRequest
-	(*ListTransactionsReply)(nil),         // 116: tallymq.v1.ListTransactionsReply
-	(*GetTransactionRequest)(nil),         // 117: tallymq.v1.GetTransactionRequest
-	(*GetTransactionReply)(nil),           // 118: tallymq.v1.GetTransactionReply
-	(*CheckTransactionRequest)(nil),       // 119: tallymq.v1.CheckTransactionRequest
-	(*CheckTransactionReply)(nil),         // 120: tallymq.v1.CheckTransactionReply
-	(*DecideTransactionRequest)(nil),      // 121: tallymq.v1.DecideTransactionRequest
-	(*DecideTransactionReply)(nil),        // 122: tallymq.v1.DecideTransactionReply
-	(*Mirror)(nil),                        // 123: tallymq.v1.Mirror
-	(*MirroredTopic)(nil),                 // 124: tallymq.v1.MirroredTopic
-	(*CreateMirrorRequest)(nil),           // 125: tallymq.v1.CreateMirrorRequest
-	(*GetMirrorRequest)(nil),              // 126: tallymq.v1.GetMirrorRequest
-	(*MirrorReply)(nil),                   // 127: tallymq.v1.MirrorReply
-	(*ListMirrorsRequest)(nil),            // 128: tallymq.v1.ListMirrorsRequest
-	(*ListMirrorsReply)(nil),              // 129: tallymq.v1.ListMirrorsReply
-	(*DeleteMirrorRequest)(nil),           // 130: tallymq.v1.DeleteMirrorRequest
-	(*DeleteMirrorReply)(nil),             // 131: tallymq.v1.DeleteMirrorReply
-	(*GetMirrorSourceRequest)(nil),        // 132: tallymq.v1.GetMirrorSourceRequest
-	(*MirrorSource)(nil),                  // 133: tallymq.v1.MirrorSource
-	(*MirrorCheckpoint)(nil),              // 134: tallymq.v1.MirrorCheckpoint
-	(*BrowseForMirrorRequest)(nil),        // 135: tallymq.v1.BrowseForMirrorRequest
-	(*MirrorOrigin)(nil),                  // 136: tallymq.v1.MirrorOrigin
-	(*MirrorCopy)(nil),                    // 137: tallymq.v1.MirrorCopy
-	(*MirrorBatch)(nil),                   // 138: tallymq.v1.MirrorBatch
-	(*MirrorFinished)(nil),                // 139: tallymq.v1.MirrorFinished
-	(*MirrorPage)(nil),                    // 140: tallymq.v1.MirrorPage
-	(*Webhook)(nil),                       // 141: tallymq.v1.Webhook
-	(*CreateWebhookRequest)(nil),          // 142: tallymq.v1.CreateWebhookRequest
-	(*UpdateWebhookRequest)(nil),          // 143: tallymq.v1.UpdateWebhookRequest
-	(*GetWebhookRequest)(nil),             // 144: tallymq.v1.GetWebhookRequest
-	(*WebhookReply)(nil),                  // 145: tallymq.v1.WebhookReply
-	(*DeleteWebhookRequest)(nil),          // 146: tallymq.v1.DeleteWebhookRequest
-	(*DeleteWebhookReply)(nil),            // 147: tallymq.v1.DeleteWebhookReply
-	(*ListWebhooksRequest)(nil),           // 148: tallymq.v1.ListWebhooksRequest
-	(*ListWebhooksReply)(nil),             // 149: tallymq.v1.ListWebhooksReply
-	(*Quotas)(nil),                        // 150: tallymq.v1.Quotas
-	(*Account)(nil),                       // 151: tallymq.v1.Account
-	(*CreateTenantRequest)(nil),           // 152: tallymq.v1.CreateTenantRequest
-	(*CreateTenantReply)(nil),             // 153: tallymq.v1.CreateTenantReply
-	(*UpdateTenantRequest)(nil),           // 154: tallymq.v1.UpdateTenantRequest
-	(*UpdateTenantReply)(nil),             // 155: tallymq.v1.UpdateTenantReply
-	(*DeleteTenantRequest)(nil),           // 156: tallymq.v1.DeleteTenantRequest
-	(*DeleteTenantReply)(nil),             // 157: tallymq.v1.DeleteTenantReply
-	(*ListTenantsRequest)(nil),            // 158: tallymq.v1.ListTenantsRequest
-	(*ListTenantsReply)(nil),              // 159: tallymq.v1.ListTenantsReply
-	(*GetTenantRequest)(nil),              // 160: tallymq.v1.GetTenantRequest
-	(*GetTenantReply)(nil),                // 161: tallymq.v1.GetTenantReply
-	(*UpdateUserQuotasRequest)(nil),       // 162: tallymq.v1.UpdateUserQuotasRequest
-	(*UpdateUserQuotasReply)(nil),         // 163: tallymq.v1.UpdateUserQuotasReply
-	(*GetUserQuotasRequest)(nil),          // 164: tallymq.v1.GetUserQuotasRequest
-	(*GetUserQuotasReply)(nil),            // 165: tallymq.v1.GetUserQuotasReply
-	(*GetClusterStatusRequest)(nil),       // 166: tallymq.v1.GetClusterStatusRequest
-	(*GetClusterStatusReply)(nil),         // 167: tallymq.v1.GetClusterStatusReply
-	(*NodeStatus)(nil),                    // 168: tallymq.v1.NodeStatus
-	(*ShardStatus)(nil),                   // 169: tallymq.v1.ShardStatus
-	(*ListNodesRequest)(nil),              // 170: tallymq.v1.ListNodesRequest
-	(*ListNodesReply)(nil),                // 171: tallymq.v1.ListNodesReply
-	(*GetNodeRequest)(nil),                // 172: tallymq.v1.GetNodeRequest
-	(*GetNodeReply)(nil),                  // 173: tallymq.v1.GetNodeReply
-	(*NodeReport)(nil),                    // 174: tallymq.v1.NodeReport
-	(*UpgradeStatus)(nil),                 // 175: tallymq.v1.UpgradeStatus
-	(*NodeLoad)(nil),                      // 176: tallymq.v1.NodeLoad
-	(*BusyTopic)(nil),                     // 177: tallymq.v1.BusyTopic
-	(*NodeSetup)(nil),                     // 178: tallymq.v1.NodeSetup
-	(*NodeZone)(nil),                      // 179: tallymq.v1.NodeZone
-	(*DiskStatus)(nil),                    // 180: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 181: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 182: tallymq.v1.BlockedKey
-	(*StalledConsumers)(nil),              // 183: tallymq.v1.StalledConsumers
-	(*StalledGroup)(nil),                  // 184: tallymq.v1.StalledGroup
-	(*UnprotectedGroup)(nil),              // 185: tallymq.v1.UnprotectedGroup
-	(*GetHistoryRequest)(nil),             // 186: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 187: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 188: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 189: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 190: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 191: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 192: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 193: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 194: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 195: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 196: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 197: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 198: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 199: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 200: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 201: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 202: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 203: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 204: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 205: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 206: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 207: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 208: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 209: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 210: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 211: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 212: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 213: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 214: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 215: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 216: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 217: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 218: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 219: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 220: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 221: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 222: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 223: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 224: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 225: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 226: tallymq.v1.ResizeClusterReply
-	(*SetZonesRequest)(nil),               // 227: tallymq.v1.SetZonesRequest
-	(*SetZonesReply)(nil),                 // 228: tallymq.v1.SetZonesReply
-	(*FinishUpgradeRequest)(nil),          // 229: tallymq.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),            // 230: tallymq.v1.FinishUpgradeReply
-	(*DrainNodeRequest)(nil),              // 231: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 232: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 233: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 234: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 235: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 236: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 237: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 238: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 239: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 240: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 241: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 242: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 243: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 244: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 245: tallymq.v1.Setting
-	(*Grant)(nil),                         // 246: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 247: tallymq.v1.UserKey
-	(*User)(nil),                          // 248: tallymq.v1.User
-	(*UserReply)(nil),                     // 249: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 250: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 251: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 252: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 253: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 254: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 255: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 256: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 257: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 258: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 259: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 260: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 261: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 262: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 263: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 264: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 265: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 266: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 267: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 268: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 269: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 270: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 271: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 272: tallymq.v1.Record
-	(*Delivery)(nil),                      // 273: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 274: tallymq.v1.Handle
+	(*LeaveTopicRequest)(nil),             // 54: tallymq.v1.LeaveTopicRequest
+	(*LeaveTopicReply)(nil),               // 55: tallymq.v1.LeaveTopicReply
+	(*ListDeadLettersRequest)(nil),        // 56: tallymq.v1.ListDeadLettersRequest
+	(*ListDeadLettersReply)(nil),          // 57: tallymq.v1.ListDeadLettersReply
+	(*DeleteDeadLettersRequest)(nil),      // 58: tallymq.v1.DeleteDeadLettersRequest
+	(*DeleteDeadLettersReply)(nil),        // 59: tallymq.v1.DeleteDeadLettersReply
+	(*BrowseDeadLettersRequest)(nil),      // 60: tallymq.v1.BrowseDeadLettersRequest
+	(*BrowseDeadLettersReply)(nil),        // 61: tallymq.v1.BrowseDeadLettersReply
+	(*RedriveDeadLettersRequest)(nil),     // 62: tallymq.v1.RedriveDeadLettersRequest
+	(*RedriveUnlessOvertakenRequest)(nil), // 63: tallymq.v1.RedriveUnlessOvertakenRequest
+	(*ScanGroupRequest)(nil),              // 64: tallymq.v1.ScanGroupRequest
+	(*ScanGroupReply)(nil),                // 65: tallymq.v1.ScanGroupReply
+	(*TraceTransactionsRequest)(nil),      // 66: tallymq.v1.TraceTransactionsRequest
+	(*TraceQueueRequest)(nil),             // 67: tallymq.v1.TraceQueueRequest
+	(*TraceReply)(nil),                    // 68: tallymq.v1.TraceReply
+	(*TracedMessage)(nil),                 // 69: tallymq.v1.TracedMessage
+	(*TracedDelivery)(nil),                // 70: tallymq.v1.TracedDelivery
+	(*ScannedMessage)(nil),                // 71: tallymq.v1.ScannedMessage
+	(*RedeliverMessagesRequest)(nil),      // 72: tallymq.v1.RedeliverMessagesRequest
+	(*RedeliverMessagesReply)(nil),        // 73: tallymq.v1.RedeliverMessagesReply
+	(*DiscardDeadLettersRequest)(nil),     // 74: tallymq.v1.DiscardDeadLettersRequest
+	(*HandledDeadLetters)(nil),            // 75: tallymq.v1.HandledDeadLetters
+	(*DeadLetter)(nil),                    // 76: tallymq.v1.DeadLetter
+	(*BrowseRequest)(nil),                 // 77: tallymq.v1.BrowseRequest
+	(*BrowseReply)(nil),                   // 78: tallymq.v1.BrowseReply
+	(*FindMessagesRequest)(nil),           // 79: tallymq.v1.FindMessagesRequest
+	(*FindMessagesReply)(nil),             // 80: tallymq.v1.FindMessagesReply
+	(*GetMessageRequest)(nil),             // 81: tallymq.v1.GetMessageRequest
+	(*GetMessageReply)(nil),               // 82: tallymq.v1.GetMessageReply
+	(*ListMqttSessionsRequest)(nil),       // 83: tallymq.v1.ListMqttSessionsRequest
+	(*ListMqttSessionsReply)(nil),         // 84: tallymq.v1.ListMqttSessionsReply
+	(*MqttSession)(nil),                   // 85: tallymq.v1.MqttSession
+	(*DeleteMqttSessionRequest)(nil),      // 86: tallymq.v1.DeleteMqttSessionRequest
+	(*DeleteMqttSessionReply)(nil),        // 87: tallymq.v1.DeleteMqttSessionReply
+	(*ListRetainedMessagesRequest)(nil),   // 88: tallymq.v1.ListRetainedMessagesRequest
+	(*ListRetainedMessagesReply)(nil),     // 89: tallymq.v1.ListRetainedMessagesReply
+	(*RetainedMessage)(nil),               // 90: tallymq.v1.RetainedMessage
+	(*DeleteRetainedMessageRequest)(nil),  // 91: tallymq.v1.DeleteRetainedMessageRequest
+	(*DeleteRetainedMessageReply)(nil),    // 92: tallymq.v1.DeleteRetainedMessageReply
+	(*ListUnfinishedMessagesRequest)(nil), // 93: tallymq.v1.ListUnfinishedMessagesRequest
+	(*ListUnfinishedMessagesReply)(nil),   // 94: tallymq.v1.ListUnfinishedMessagesReply
+	(*UnfinishedMessage)(nil),             // 95: tallymq.v1.UnfinishedMessage
+	(*RetryMessagesRequest)(nil),          // 96: tallymq.v1.RetryMessagesRequest
+	(*RetryMessagesReply)(nil),            // 97: tallymq.v1.RetryMessagesReply
+	(*ListDelayedMessagesRequest)(nil),    // 98: tallymq.v1.ListDelayedMessagesRequest
+	(*ListDelayedMessagesReply)(nil),      // 99: tallymq.v1.ListDelayedMessagesReply
+	(*DelayedMessage)(nil),                // 100: tallymq.v1.DelayedMessage
+	(*ListConnectionsRequest)(nil),        // 101: tallymq.v1.ListConnectionsRequest
+	(*ListConnectionsReply)(nil),          // 102: tallymq.v1.ListConnectionsReply
+	(*Connection)(nil),                    // 103: tallymq.v1.Connection
+	(*CloseConnectionsRequest)(nil),       // 104: tallymq.v1.CloseConnectionsRequest
+	(*CloseConnectionsReply)(nil),         // 105: tallymq.v1.CloseConnectionsReply
+	(*TopicSpace)(nil),                    // 106: tallymq.v1.TopicSpace
+	(*EraseDeletedRequest)(nil),           // 107: tallymq.v1.EraseDeletedRequest
+	(*EraseDeletedReply)(nil),             // 108: tallymq.v1.EraseDeletedReply
+	(*NodeErasure)(nil),                   // 109: tallymq.v1.NodeErasure
+	(*ListAuditRecordsRequest)(nil),       // 110: tallymq.v1.ListAuditRecordsRequest
+	(*ListAuditRecordsReply)(nil),         // 111: tallymq.v1.ListAuditRecordsReply
+	(*AuditRecord)(nil),                   // 112: tallymq.v1.AuditRecord
+	(*CancelMessageRequest)(nil),          // 113: tallymq.v1.CancelMessageRequest
+	(*CancelMessageReply)(nil),            // 114: tallymq.v1.CancelMessageReply
+	(*Transaction)(nil),                   // 115: tallymq.v1.Transaction
+	(*TransactionEvent)(nil),              // 116: tallymq.v1.TransactionEvent
+	(*ListTransactionsRequest)(nil),       // 117: tallymq.v1.ListTransactionsRequest
+	(*ListTransactionsReply)(nil),         // 118: tallymq.v1.ListTransactionsReply
+	(*GetTransactionRequest)(nil),         // 119: tallymq.v1.GetTransactionRequest
+	(*GetTransactionReply)(nil),           // 120: tallymq.v1.GetTransactionReply
+	(*CheckTransactionRequest)(nil),       // 121: tallymq.v1.CheckTransactionRequest
+	(*CheckTransactionReply)(nil),         // 122: tallymq.v1.CheckTransactionReply
+	(*DecideTransactionRequest)(nil),      // 123: tallymq.v1.DecideTransactionRequest
+	(*DecideTransactionReply)(nil),        // 124: tallymq.v1.DecideTransactionReply
+	(*Mirror)(nil),                        // 125: tallymq.v1.Mirror
+	(*MirroredTopic)(nil),                 // 126: tallymq.v1.MirroredTopic
+	(*CreateMirrorRequest)(nil),           // 127: tallymq.v1.CreateMirrorRequest
+	(*GetMirrorRequest)(nil),              // 128: tallymq.v1.GetMirrorRequest
+	(*MirrorReply)(nil),                   // 129: tallymq.v1.MirrorReply
+	(*ListMirrorsRequest)(nil),            // 130: tallymq.v1.ListMirrorsRequest
+	(*ListMirrorsReply)(nil),              // 131: tallymq.v1.ListMirrorsReply
+	(*DeleteMirrorRequest)(nil),           // 132: tallymq.v1.DeleteMirrorRequest
+	(*DeleteMirrorReply)(nil),             // 133: tallymq.v1.DeleteMirrorReply
+	(*GetMirrorSourceRequest)(nil),        // 134: tallymq.v1.GetMirrorSourceRequest
+	(*MirrorSource)(nil),                  // 135: tallymq.v1.MirrorSource
+	(*MirrorCheckpoint)(nil),              // 136: tallymq.v1.MirrorCheckpoint
+	(*BrowseForMirrorRequest)(nil),        // 137: tallymq.v1.BrowseForMirrorRequest
+	(*MirrorOrigin)(nil),                  // 138: tallymq.v1.MirrorOrigin
+	(*MirrorCopy)(nil),                    // 139: tallymq.v1.MirrorCopy
+	(*MirrorBatch)(nil),                   // 140: tallymq.v1.MirrorBatch
+	(*MirrorFinished)(nil),                // 141: tallymq.v1.MirrorFinished
+	(*MirrorPage)(nil),                    // 142: tallymq.v1.MirrorPage
+	(*Webhook)(nil),                       // 143: tallymq.v1.Webhook
+	(*CreateWebhookRequest)(nil),          // 144: tallymq.v1.CreateWebhookRequest
+	(*UpdateWebhookRequest)(nil),          // 145: tallymq.v1.UpdateWebhookRequest
+	(*GetWebhookRequest)(nil),             // 146: tallymq.v1.GetWebhookRequest
+	(*WebhookReply)(nil),                  // 147: tallymq.v1.WebhookReply
+	(*DeleteWebhookRequest)(nil),          // 148: tallymq.v1.DeleteWebhookRequest
+	(*DeleteWebhookReply)(nil),            // 149: tallymq.v1.DeleteWebhookReply
+	(*ListWebhooksRequest)(nil),           // 150: tallymq.v1.ListWebhooksRequest
+	(*ListWebhooksReply)(nil),             // 151: tallymq.v1.ListWebhooksReply
+	(*Quotas)(nil),                        // 152: tallymq.v1.Quotas
+	(*Account)(nil),                       // 153: tallymq.v1.Account
+	(*CreateTenantRequest)(nil),           // 154: tallymq.v1.CreateTenantRequest
+	(*CreateTenantReply)(nil),             // 155: tallymq.v1.CreateTenantReply
+	(*UpdateTenantRequest)(nil),           // 156: tallymq.v1.UpdateTenantRequest
+	(*UpdateTenantReply)(nil),             // 157: tallymq.v1.UpdateTenantReply
+	(*DeleteTenantRequest)(nil),           // 158: tallymq.v1.DeleteTenantRequest
+	(*DeleteTenantReply)(nil),             // 159: tallymq.v1.DeleteTenantReply
+	(*ListTenantsRequest)(nil),            // 160: tallymq.v1.ListTenantsRequest
+	(*ListTenantsReply)(nil),              // 161: tallymq.v1.ListTenantsReply
+	(*GetTenantRequest)(nil),              // 162: tallymq.v1.GetTenantRequest
+	(*GetTenantReply)(nil),                // 163: tallymq.v1.GetTenantReply
+	(*UpdateUserQuotasRequest)(nil),       // 164: tallymq.v1.UpdateUserQuotasRequest
+	(*UpdateUserQuotasReply)(nil),         // 165: tallymq.v1.UpdateUserQuotasReply
+	(*GetUserQuotasRequest)(nil),          // 166: tallymq.v1.GetUserQuotasRequest
+	(*GetUserQuotasReply)(nil),            // 167: tallymq.v1.GetUserQuotasReply
+	(*GetClusterStatusRequest)(nil),       // 168: tallymq.v1.GetClusterStatusRequest
+	(*GetClusterStatusReply)(nil),         // 169: tallymq.v1.GetClusterStatusReply
+	(*NodeStatus)(nil),                    // 170: tallymq.v1.NodeStatus
+	(*ShardStatus)(nil),                   // 171: tallymq.v1.ShardStatus
+	(*ListNodesRequest)(nil),              // 172: tallymq.v1.ListNodesRequest
+	(*ListNodesReply)(nil),                // 173: tallymq.v1.ListNodesReply
+	(*GetNodeRequest)(nil),                // 174: tallymq.v1.GetNodeRequest
+	(*GetNodeReply)(nil),                  // 175: tallymq.v1.GetNodeReply
+	(*NodeReport)(nil),                    // 176: tallymq.v1.NodeReport
+	(*UpgradeStatus)(nil),                 // 177: tallymq.v1.UpgradeStatus
+	(*NodeLoad)(nil),                      // 178: tallymq.v1.NodeLoad
+	(*BusyTopic)(nil),                     // 179: tallymq.v1.BusyTopic
+	(*NodeSetup)(nil),                     // 180: tallymq.v1.NodeSetup
+	(*NodeZone)(nil),                      // 181: tallymq.v1.NodeZone
+	(*DiskStatus)(nil),                    // 182: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 183: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 184: tallymq.v1.BlockedKey
+	(*StalledConsumers)(nil),              // 185: tallymq.v1.StalledConsumers
+	(*StalledGroup)(nil),                  // 186: tallymq.v1.StalledGroup
+	(*UnprotectedGroup)(nil),              // 187: tallymq.v1.UnprotectedGroup
+	(*GetHistoryRequest)(nil),             // 188: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 189: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 190: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 191: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 192: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 193: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 194: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 195: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 196: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 197: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 198: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 199: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 200: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 201: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 202: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 203: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 204: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 205: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 206: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 207: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 208: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 209: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 210: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 211: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 212: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 213: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 214: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 215: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 216: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 217: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 218: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 219: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 220: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 221: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 222: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 223: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 224: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 225: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 226: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 227: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 228: tallymq.v1.ResizeClusterReply
+	(*SetZonesRequest)(nil),               // 229: tallymq.v1.SetZonesRequest
+	(*SetZonesReply)(nil),                 // 230: tallymq.v1.SetZonesReply
+	(*FinishUpgradeRequest)(nil),          // 231: tallymq.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),            // 232: tallymq.v1.FinishUpgradeReply
+	(*DrainNodeRequest)(nil),              // 233: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 234: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 235: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 236: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 237: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 238: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 239: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 240: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 241: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 242: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 243: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 244: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 245: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 246: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 247: tallymq.v1.Setting
+	(*Grant)(nil),                         // 248: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 249: tallymq.v1.UserKey
+	(*User)(nil),                          // 250: tallymq.v1.User
+	(*UserReply)(nil),                     // 251: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 252: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 253: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 254: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 255: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 256: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 257: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 258: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 259: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 260: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 261: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 262: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 263: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 264: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 265: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 266: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 267: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 268: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 269: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 270: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 271: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 272: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 273: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 274: tallymq.v1.Record
+	(*Delivery)(nil),                      // 275: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 276: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -21379,8 +21522,8 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	37,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
 	38,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
 	46,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	194, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	271, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	196, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	273, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	34,  // 23: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	37,  // 24: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
 	34,  // 25: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
@@ -21394,125 +21537,125 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	47,  // 33: tallymq.v1.ResetGroupReply.queues:type_name -> tallymq.v1.QueueReset
 	35,  // 34: tallymq.v1.ListGroupsReply.groups:type_name -> tallymq.v1.Group
 	35,  // 35: tallymq.v1.GetGroupReply.group:type_name -> tallymq.v1.Group
-	74,  // 36: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	74,  // 37: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
-	69,  // 38: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
-	67,  // 39: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
+	76,  // 36: tallymq.v1.ListDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	76,  // 37: tallymq.v1.BrowseDeadLettersReply.dead_letters:type_name -> tallymq.v1.DeadLetter
+	71,  // 38: tallymq.v1.ScanGroupReply.messages:type_name -> tallymq.v1.ScannedMessage
+	69,  // 39: tallymq.v1.TraceReply.messages:type_name -> tallymq.v1.TracedMessage
 	5,   // 40: tallymq.v1.TracedMessage.state:type_name -> tallymq.v1.MessageState
-	68,  // 41: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
+	70,  // 41: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
 	6,   // 42: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
 	4,   // 43: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	272, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	274, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
 	7,   // 45: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	273, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	273, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
-	113, // 48: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	272, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
-	83,  // 50: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
-	88,  // 51: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
-	93,  // 52: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
+	275, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	275, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	115, // 48: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
+	274, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	85,  // 50: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
+	90,  // 51: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
+	95,  // 52: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
 	8,   // 53: tallymq.v1.UnfinishedMessage.state:type_name -> tallymq.v1.UnfinishedState
-	98,  // 54: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
-	101, // 55: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
-	107, // 56: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
-	110, // 57: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	274, // 58: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	100, // 54: tallymq.v1.ListDelayedMessagesReply.messages:type_name -> tallymq.v1.DelayedMessage
+	103, // 55: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
+	109, // 56: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
+	112, // 57: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
+	276, // 58: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
 	9,   // 59: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
 	10,  // 60: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
-	113, // 61: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
-	113, // 62: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	114, // 63: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
-	113, // 64: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
-	124, // 65: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
-	123, // 66: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
-	123, // 67: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
-	134, // 68: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	136, // 69: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
-	137, // 70: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
-	134, // 71: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	133, // 72: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
-	134, // 73: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
-	138, // 74: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
-	139, // 75: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
-	141, // 76: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
-	141, // 77: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
-	150, // 78: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
-	150, // 79: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
-	150, // 80: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	151, // 81: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
-	150, // 82: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
-	151, // 83: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
-	151, // 84: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
-	151, // 85: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
-	151, // 86: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
-	150, // 87: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	151, // 88: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
-	151, // 89: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
-	168, // 90: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
-	169, // 91: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
+	115, // 61: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
+	115, // 62: tallymq.v1.GetTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	116, // 63: tallymq.v1.GetTransactionReply.events:type_name -> tallymq.v1.TransactionEvent
+	115, // 64: tallymq.v1.DecideTransactionReply.transaction:type_name -> tallymq.v1.Transaction
+	126, // 65: tallymq.v1.Mirror.topics:type_name -> tallymq.v1.MirroredTopic
+	125, // 66: tallymq.v1.MirrorReply.mirror:type_name -> tallymq.v1.Mirror
+	125, // 67: tallymq.v1.ListMirrorsReply.mirrors:type_name -> tallymq.v1.Mirror
+	136, // 68: tallymq.v1.BrowseForMirrorRequest.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	138, // 69: tallymq.v1.MirrorCopy.origin:type_name -> tallymq.v1.MirrorOrigin
+	139, // 70: tallymq.v1.MirrorBatch.copy:type_name -> tallymq.v1.MirrorCopy
+	136, // 71: tallymq.v1.MirrorFinished.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	135, // 72: tallymq.v1.MirrorPage.topic:type_name -> tallymq.v1.MirrorSource
+	136, // 73: tallymq.v1.MirrorPage.checkpoints:type_name -> tallymq.v1.MirrorCheckpoint
+	140, // 74: tallymq.v1.MirrorPage.batches:type_name -> tallymq.v1.MirrorBatch
+	141, // 75: tallymq.v1.MirrorPage.finished:type_name -> tallymq.v1.MirrorFinished
+	143, // 76: tallymq.v1.WebhookReply.webhook:type_name -> tallymq.v1.Webhook
+	143, // 77: tallymq.v1.ListWebhooksReply.webhooks:type_name -> tallymq.v1.Webhook
+	152, // 78: tallymq.v1.Account.quotas:type_name -> tallymq.v1.Quotas
+	152, // 79: tallymq.v1.Account.usage:type_name -> tallymq.v1.Quotas
+	152, // 80: tallymq.v1.CreateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	153, // 81: tallymq.v1.CreateTenantReply.tenant:type_name -> tallymq.v1.Account
+	152, // 82: tallymq.v1.UpdateTenantRequest.quotas:type_name -> tallymq.v1.Quotas
+	153, // 83: tallymq.v1.UpdateTenantReply.tenant:type_name -> tallymq.v1.Account
+	153, // 84: tallymq.v1.ListTenantsReply.tenants:type_name -> tallymq.v1.Account
+	153, // 85: tallymq.v1.GetTenantReply.tenant:type_name -> tallymq.v1.Account
+	153, // 86: tallymq.v1.GetTenantReply.users:type_name -> tallymq.v1.Account
+	152, // 87: tallymq.v1.UpdateUserQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	153, // 88: tallymq.v1.UpdateUserQuotasReply.user:type_name -> tallymq.v1.Account
+	153, // 89: tallymq.v1.GetUserQuotasReply.user:type_name -> tallymq.v1.Account
+	170, // 90: tallymq.v1.GetClusterStatusReply.nodes:type_name -> tallymq.v1.NodeStatus
+	171, // 91: tallymq.v1.GetClusterStatusReply.shards:type_name -> tallymq.v1.ShardStatus
 	11,  // 92: tallymq.v1.NodeStatus.stage:type_name -> tallymq.v1.NodeStage
-	168, // 93: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
-	168, // 94: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
-	174, // 95: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	197, // 96: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	195, // 97: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	194, // 98: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	193, // 99: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	184, // 100: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	184, // 101: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	180, // 102: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
-	104, // 103: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
-	181, // 104: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	182, // 105: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	271, // 106: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	185, // 107: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
-	178, // 108: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
-	176, // 109: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
-	175, // 110: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
-	183, // 111: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
-	177, // 112: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
-	179, // 113: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
-	188, // 114: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	191, // 115: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	192, // 116: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	196, // 117: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	211, // 118: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	202, // 119: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	170, // 93: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
+	170, // 94: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
+	176, // 95: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
+	199, // 96: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	197, // 97: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	196, // 98: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	195, // 99: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	186, // 100: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	186, // 101: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	182, // 102: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	106, // 103: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
+	183, // 104: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	184, // 105: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	273, // 106: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	187, // 107: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
+	180, // 108: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
+	178, // 109: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
+	177, // 110: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
+	185, // 111: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
+	179, // 112: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
+	181, // 113: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
+	190, // 114: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	193, // 115: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	194, // 116: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	198, // 117: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	213, // 118: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	204, // 119: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
 	12,  // 120: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	211, // 121: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	169, // 122: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	212, // 123: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	213, // 121: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	171, // 122: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	214, // 123: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
 	13,  // 124: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
 	14,  // 125: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
 	15,  // 126: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	214, // 127: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	213, // 128: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	214, // 129: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	213, // 130: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	214, // 131: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	213, // 132: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	214, // 133: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	214, // 134: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	179, // 135: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
-	214, // 136: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
-	214, // 137: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	213, // 138: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	213, // 139: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	214, // 140: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	213, // 141: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	168, // 142: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	245, // 143: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	247, // 144: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	246, // 145: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	248, // 146: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	150, // 147: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	150, // 148: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	248, // 149: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	246, // 150: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	246, // 151: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	216, // 127: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	215, // 128: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	216, // 129: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	215, // 130: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	216, // 131: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	215, // 132: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	216, // 133: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	216, // 134: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	181, // 135: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
+	216, // 136: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
+	216, // 137: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	215, // 138: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	215, // 139: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	216, // 140: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	215, // 141: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	170, // 142: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	247, // 143: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	249, // 144: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	248, // 145: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	250, // 146: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	152, // 147: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	152, // 148: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	250, // 149: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	248, // 150: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	248, // 151: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
 	16,  // 152: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
 	16,  // 153: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	246, // 154: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	248, // 154: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
 	16,  // 155: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
 	20,  // 156: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
 	22,  // 157: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
@@ -21526,196 +21669,198 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	48,  // 165: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
 	50,  // 166: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
 	52,  // 167: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	91,  // 168: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
-	94,  // 169: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
-	54,  // 170: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	56,  // 171: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	58,  // 172: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	60,  // 173: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	61,  // 174: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	72,  // 175: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	64,  // 176: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	65,  // 177: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	62,  // 178: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	70,  // 179: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	75,  // 180: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	96,  // 181: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	111, // 182: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	77,  // 183: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	79,  // 184: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	115, // 185: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	117, // 186: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	119, // 187: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	121, // 188: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	81,  // 189: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	84,  // 190: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	86,  // 191: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	89,  // 192: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	125, // 193: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	128, // 194: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	126, // 195: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	130, // 196: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	132, // 197: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	135, // 198: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	142, // 199: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	143, // 200: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	146, // 201: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	144, // 202: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	148, // 203: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	152, // 204: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	154, // 205: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	156, // 206: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	158, // 207: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	160, // 208: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	162, // 209: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	164, // 210: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	257, // 211: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	258, // 212: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	250, // 213: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	261, // 214: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	260, // 215: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	253, // 216: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	255, // 217: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	256, // 218: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	251, // 219: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	252, // 220: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	263, // 221: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	264, // 222: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	265, // 223: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	267, // 224: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	269, // 225: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	166, // 226: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	170, // 227: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	172, // 228: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	186, // 229: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	189, // 230: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	200, // 231: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	203, // 232: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	205, // 233: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	207, // 234: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	198, // 235: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	209, // 236: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	215, // 237: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	217, // 238: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	219, // 239: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	221, // 240: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	223, // 241: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	225, // 242: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	227, // 243: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
-	229, // 244: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
-	231, // 245: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	233, // 246: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	235, // 247: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	108, // 248: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	99,  // 249: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	102, // 250: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	105, // 251: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
-	237, // 252: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	239, // 253: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	241, // 254: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	243, // 255: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	21,  // 256: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	23,  // 257: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	25,  // 258: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	31,  // 259: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
-	27,  // 260: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	29,  // 261: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	41,  // 262: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	43,  // 263: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	45,  // 264: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	49,  // 265: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	51,  // 266: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	53,  // 267: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	92,  // 268: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
-	95,  // 269: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
-	55,  // 270: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	57,  // 271: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	59,  // 272: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	73,  // 273: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	73,  // 274: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	73,  // 275: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	66,  // 276: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	66,  // 277: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	63,  // 278: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	71,  // 279: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	76,  // 280: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	97,  // 281: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	112, // 282: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	78,  // 283: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	80,  // 284: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	116, // 285: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	118, // 286: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	120, // 287: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	122, // 288: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	82,  // 289: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	85,  // 290: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	87,  // 291: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	90,  // 292: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	127, // 293: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	129, // 294: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	127, // 295: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	131, // 296: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	133, // 297: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	140, // 298: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	145, // 299: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	145, // 300: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	147, // 301: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	145, // 302: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	149, // 303: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	153, // 304: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	155, // 305: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	157, // 306: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	159, // 307: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	161, // 308: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	163, // 309: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	165, // 310: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	259, // 311: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	259, // 312: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	249, // 313: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	262, // 314: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	249, // 315: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	254, // 316: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	249, // 317: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	249, // 318: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	249, // 319: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	249, // 320: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	249, // 321: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	249, // 322: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	266, // 323: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	268, // 324: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	270, // 325: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	167, // 326: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	171, // 327: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	173, // 328: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	187, // 329: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	190, // 330: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	201, // 331: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	204, // 332: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	206, // 333: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	208, // 334: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	199, // 335: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	210, // 336: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	216, // 337: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	218, // 338: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	220, // 339: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	222, // 340: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	224, // 341: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	226, // 342: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	228, // 343: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
-	230, // 344: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
-	232, // 345: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	234, // 346: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	236, // 347: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	109, // 348: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	100, // 349: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	103, // 350: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	106, // 351: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
-	238, // 352: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	240, // 353: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	242, // 354: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	244, // 355: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	256, // [256:356] is the sub-list for method output_type
-	156, // [156:256] is the sub-list for method input_type
+	54,  // 168: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
+	93,  // 169: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
+	96,  // 170: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
+	56,  // 171: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	58,  // 172: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	60,  // 173: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	62,  // 174: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	63,  // 175: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	74,  // 176: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	66,  // 177: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	67,  // 178: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	64,  // 179: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	72,  // 180: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	77,  // 181: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	98,  // 182: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	113, // 183: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	79,  // 184: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	81,  // 185: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	117, // 186: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	119, // 187: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	121, // 188: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	123, // 189: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	83,  // 190: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	86,  // 191: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	88,  // 192: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	91,  // 193: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	127, // 194: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	130, // 195: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	128, // 196: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	132, // 197: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	134, // 198: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	137, // 199: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	144, // 200: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	145, // 201: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	148, // 202: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	146, // 203: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	150, // 204: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	154, // 205: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	156, // 206: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	158, // 207: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	160, // 208: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	162, // 209: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	164, // 210: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	166, // 211: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	259, // 212: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	260, // 213: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	252, // 214: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	263, // 215: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	262, // 216: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	255, // 217: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	257, // 218: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	258, // 219: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	253, // 220: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	254, // 221: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	265, // 222: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	266, // 223: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	267, // 224: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	269, // 225: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	271, // 226: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	168, // 227: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	172, // 228: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	174, // 229: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	188, // 230: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	191, // 231: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	202, // 232: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	205, // 233: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	207, // 234: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	209, // 235: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	200, // 236: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	211, // 237: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	217, // 238: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	219, // 239: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	221, // 240: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	223, // 241: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	225, // 242: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	227, // 243: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	229, // 244: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
+	231, // 245: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
+	233, // 246: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	235, // 247: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	237, // 248: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	110, // 249: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	101, // 250: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	104, // 251: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	107, // 252: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	239, // 253: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	241, // 254: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	243, // 255: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	245, // 256: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	21,  // 257: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	23,  // 258: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	25,  // 259: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	31,  // 260: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
+	27,  // 261: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	29,  // 262: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	41,  // 263: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	43,  // 264: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	45,  // 265: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	49,  // 266: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	51,  // 267: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	53,  // 268: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	55,  // 269: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
+	94,  // 270: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
+	97,  // 271: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
+	57,  // 272: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	59,  // 273: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	61,  // 274: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	75,  // 275: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	75,  // 276: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	75,  // 277: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	68,  // 278: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	68,  // 279: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	65,  // 280: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	73,  // 281: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	78,  // 282: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	99,  // 283: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	114, // 284: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	80,  // 285: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	82,  // 286: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	118, // 287: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	120, // 288: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	122, // 289: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	124, // 290: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	84,  // 291: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	87,  // 292: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	89,  // 293: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	92,  // 294: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	129, // 295: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	131, // 296: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	129, // 297: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	133, // 298: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	135, // 299: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	142, // 300: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	147, // 301: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	147, // 302: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	149, // 303: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	147, // 304: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	151, // 305: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	155, // 306: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	157, // 307: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	159, // 308: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	161, // 309: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	163, // 310: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	165, // 311: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	167, // 312: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	261, // 313: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	261, // 314: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	251, // 315: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	264, // 316: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	251, // 317: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	256, // 318: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	251, // 319: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	251, // 320: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	251, // 321: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	251, // 322: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	251, // 323: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	251, // 324: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	268, // 325: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	270, // 326: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	272, // 327: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	169, // 328: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	173, // 329: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	175, // 330: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	189, // 331: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	192, // 332: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	203, // 333: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	206, // 334: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	208, // 335: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	210, // 336: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	201, // 337: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	212, // 338: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	218, // 339: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	220, // 340: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	222, // 341: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	224, // 342: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	226, // 343: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	228, // 344: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	230, // 345: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
+	232, // 346: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
+	234, // 347: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	236, // 348: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	238, // 349: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	111, // 350: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	102, // 351: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	105, // 352: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	108, // 353: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	240, // 354: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	242, // 355: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	244, // 356: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	246, // 357: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	257, // [257:358] is the sub-list for method output_type
+	156, // [156:257] is the sub-list for method input_type
 	156, // [156:156] is the sub-list for extension type_name
 	156, // [156:156] is the sub-list for extension extendee
 	0,   // [0:156] is the sub-list for field type_name
@@ -21731,20 +21876,20 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[5].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[20].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[27].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[50].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[78].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[91].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[126].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[133].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[157].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[177].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[52].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[80].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[93].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[128].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[135].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[159].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[179].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      17,
-			NumMessages:   254,
+			NumMessages:   256,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,7 @@ const (
 	Admin_ListGroups_FullMethodName             = "/tallymq.v1.Admin/ListGroups"
 	Admin_GetGroup_FullMethodName               = "/tallymq.v1.Admin/GetGroup"
 	Admin_DeleteGroup_FullMethodName            = "/tallymq.v1.Admin/DeleteGroup"
+	Admin_LeaveTopic_FullMethodName             = "/tallymq.v1.Admin/LeaveTopic"
 	Admin_ListUnfinishedMessages_FullMethodName = "/tallymq.v1.Admin/ListUnfinishedMessages"
 	Admin_RetryMessages_FullMethodName          = "/tallymq.v1.Admin/RetryMessages"
 	Admin_ListDeadLetters_FullMethodName        = "/tallymq.v1.Admin/ListDeadLetters"
@@ -167,6 +168,8 @@ type AdminClient interface {
 	GetGroup(ctx context.Context, in *GetGroupRequest, opts ...grpc.CallOption) (*GetGroupReply, error)
 	// Deletes a group.
 	DeleteGroup(ctx context.Context, in *DeleteGroupRequest, opts ...grpc.CallOption) (*DeleteGroupReply, error)
+	// Takes a group off one of its topics.
+	LeaveTopic(ctx context.Context, in *LeaveTopicRequest, opts ...grpc.CallOption) (*LeaveTopicReply, error)
 	// Lists a group's oldest unfinished messages, with their keys and errors.
 	ListUnfinishedMessages(ctx context.Context, in *ListUnfinishedMessagesRequest, opts ...grpc.CallOption) (*ListUnfinishedMessagesReply, error)
 	// Makes retrying and postponed messages due now. Nodes other than the queue's leader return NOT_LEADER.
@@ -467,6 +470,16 @@ func (c *adminClient) DeleteGroup(ctx context.Context, in *DeleteGroupRequest, o
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteGroupReply)
 	err := c.cc.Invoke(ctx, Admin_DeleteGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminClient) LeaveTopic(ctx context.Context, in *LeaveTopicRequest, opts ...grpc.CallOption) (*LeaveTopicReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LeaveTopicReply)
+	err := c.cc.Invoke(ctx, Admin_LeaveTopic_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -1397,6 +1410,8 @@ type AdminServer interface {
 	GetGroup(context.Context, *GetGroupRequest) (*GetGroupReply, error)
 	// Deletes a group.
 	DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupReply, error)
+	// Takes a group off one of its topics.
+	LeaveTopic(context.Context, *LeaveTopicRequest) (*LeaveTopicReply, error)
 	// Lists a group's oldest unfinished messages, with their keys and errors.
 	ListUnfinishedMessages(context.Context, *ListUnfinishedMessagesRequest) (*ListUnfinishedMessagesReply, error)
 	// Makes retrying and postponed messages due now. Nodes other than the queue's leader return NOT_LEADER.
@@ -1618,6 +1633,9 @@ func (UnimplementedAdminServer) GetGroup(context.Context, *GetGroupRequest) (*Ge
 }
 func (UnimplementedAdminServer) DeleteGroup(context.Context, *DeleteGroupRequest) (*DeleteGroupReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteGroup not implemented")
+}
+func (UnimplementedAdminServer) LeaveTopic(context.Context, *LeaveTopicRequest) (*LeaveTopicReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method LeaveTopic not implemented")
 }
 func (UnimplementedAdminServer) ListUnfinishedMessages(context.Context, *ListUnfinishedMessagesRequest) (*ListUnfinishedMessagesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListUnfinishedMessages not implemented")
@@ -2116,6 +2134,24 @@ func _Admin_DeleteGroup_Handler(srv interface{}, ctx context.Context, dec func(i
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServer).DeleteGroup(ctx, req.(*DeleteGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Admin_LeaveTopic_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LeaveTopicRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServer).LeaveTopic(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Admin_LeaveTopic_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServer).LeaveTopic(ctx, req.(*LeaveTopicRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -3758,6 +3794,10 @@ var Admin_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "DeleteGroup",
 			Handler:    _Admin_DeleteGroup_Handler,
+		},
+		{
+			MethodName: "LeaveTopic",
+			Handler:    _Admin_LeaveTopic_Handler,
 		},
 		{
 			MethodName: "ListUnfinishedMessages",

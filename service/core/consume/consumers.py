@@ -26,6 +26,7 @@ from tallymq.proto.broker_logic.validation import (
 )
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.consume.delivery import Delivery
+from tallymq.service.core.consume.filter_holds import POLLER_LIVE_S
 from tallymq.service.core.consume.groups import admit_group, ensure_in_metadata
 from tallymq.service.core.consume.handler_registry import HandlerRegistry
 from tallymq.service.core.consume.leases import Leases
@@ -70,6 +71,8 @@ class Consumers:
         self.watches = Watches(cluster, draining)
         self.handlers = HandlerRegistry(cluster, draining)
         self.presence = presence
+        self.polls = Presence()
+        """Only the consumers that have no subscription here, and so cannot be seen to stop."""
         self.open_leases = OpenLeases(cluster)
         self._subscriptions: set[Subscription] = set()
         self._fetches: dict[asyncio.Event, tuple[TopicInfo, Member]] = {}
@@ -89,6 +92,16 @@ class Consumers:
     def is_subscribed(self, group: str, topic: str) -> bool:
         """Return whether a group has a subscription to a topic on this node."""
         return any(each.member.group == group and each.member.topic == topic for each in self._subscriptions)
+
+    def is_reading(self, group: str, topic: str) -> bool:
+        """Return whether a group is subscribed to a topic on this node, polls it, or did so a moment ago."""
+        idle_ms = self.polls.idle_ms(group, topic)
+        return (
+            (idle_ms is not None and idle_ms < POLLER_LIVE_S * 1_000)
+            or self.is_subscribed(group, topic)
+            or self.watches.is_waiting(group, topic)
+            or any(member.group == group and member.topic == topic for _, member in self._fetches.values())
+        )
 
     @asynccontextmanager
     async def subscribe(self, options: ConsumerOptions, sink: Sink) -> AsyncIterator[Subscription]:
@@ -212,6 +225,7 @@ class Consumers:
             is_answered = True
         finally:
             del self._fetches[settled]
+            self.polls.seen(options.group, topic.name)
             member.is_paused = True
             self._delivery.leave(member)
             if not is_answered:

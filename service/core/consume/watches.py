@@ -52,6 +52,10 @@ class Watches:
         """Return how many pollers of a group wait here."""
         return sum(len(waiting) for _, readers, waiting in self._all() if readers.group == group)
 
+    def is_waiting(self, group: str, topic: str) -> bool:
+        """Return whether a poller of a group waits here for a topic."""
+        return any(readers.group == group for readers in self._open.get(topic, ()))
+
     async def wait(
         self, group: str, topic: str, shards: Sequence[int], wait_ms: int, *, competes: bool = False
     ) -> None:

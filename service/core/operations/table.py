@@ -16,6 +16,7 @@ from tallymq.service.core.admin.cluster.scaling import ScalingAdmin
 from tallymq.service.core.admin.cluster.upgrades import UpgradeAdmin
 from tallymq.service.core.admin.cluster.zones import ZoneAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.groups.departures import DepartureAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin, may_put_group, may_update_group
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
@@ -89,6 +90,7 @@ OPERATIONS = Table({
         Operation("check_consumer", Messaging.check_consumer, ANY_NODE, consume, retry=True),
         Operation("join_group", Messaging.join_group, SHARD, consume, retry=True),
         Operation("group_usage", Messaging.group_usage, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),
+        Operation("is_reading", Messaging.is_reading, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),
     ),
     Sources: (
         Operation("enable_shipments", Sources.enable_shipments, METADATA, identified, retry=True),
@@ -167,6 +169,11 @@ OPERATIONS = Table({
                   audit=_REMOVE_DEAD_LETTERS),
         Operation("admin.dead_letters.redrive_unless_overtaken", DeadLetterAdmin.redrive_unless_overtaken, SHARD,
                   both(may(ADMINISTER, "consumer_group", "selection.group"), may(DESCRIBE, "topic", "selection.topic")),
+                  audit=Audit("consumer_group", "group")),
+    ),
+    DepartureAdmin: (
+        Operation("admin.groups.leave_topic", DepartureAdmin.leave_topic, METADATA,
+                  both(may(ADMINISTER, "consumer_group", "group"), may(DESCRIBE, "topic", "topic")),
                   audit=Audit("consumer_group", "group")),
     ),
     UnfinishedAdmin: (

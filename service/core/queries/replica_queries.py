@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from tallymq.proto.broker_logic.departures import Stake, stake_on
 from tallymq.proto.broker_logic.lag import unfinished_on
 from tallymq.proto.broker_logic.topics import size_of
 from tallymq.service.core.cluster import Cluster
@@ -24,7 +25,7 @@ from tallymq.txn.model.answers import DeadLetterInfo, GroupQueueInfo, GroupRecor
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.keys import queue_id_of
 from tallymq.txn.model.types import MACHINE_VERSION_12
-from tallymq.txn.queries import lookup, resets, retention
+from tallymq.txn.queries import departures, lookup, resets, retention
 from tallymq.txn.queries.delayed import with_size
 from tallymq.txn.queries.unfinished import Overdue, unfinished
 
@@ -306,13 +307,33 @@ def has_reset(shard: Shard, group: str, topic_id: int, queues: list[int], reset_
     return all(resets.last_reset_ms(shard.view, group, topic_id, queue) >= reset_ms for queue in queues)
 
 
+async def group_stakes(shard: Shard, group: str, topic: TopicInfo) -> list[Stake]:
+    """Return what a group has on each of a topic's queues on a shard."""
+    found = []
+    slices = TimeSlices(SLICE_S)
+    for queue in _queues_on(shard, topic):
+        found.append(stake_on(shard.view, group, topic, queue, shard.clock_ms))
+        await slices.pause()
+    return found
+
+
+def has_departed(shard: Shard, group: str, topic: TopicInfo, options_version: int) -> bool:
+    """Return whether a shard has carried out the departure from a topic that this version of the options includes."""
+    info = lookup.group(shard.view, group)
+    if info is not None and info.options_version < options_version:
+        return False
+    return not any(
+        departures.is_departing(shard.view, group, topic.topic_id, each) for each in _queues_on(shard, topic)
+    )
+
+
 async def topic_groups(shard: Shard, topic: TopicInfo) -> list[str]:
     """Return the groups that have a position on one of a topic's queues on a shard."""
     found: set[str] = set()
     slices = TimeSlices(SLICE_S)
     for queue in _queues_on(shard, topic):
         for _, cursor in trimming.cursors(reading(shard.view), queue_id_of(topic.topic_id, queue)):
-            if not cursor.is_provisional:
+            if not cursor.is_provisional and not cursor.is_departing:
                 found.add(cursor.group)
             await slices.pause()
         await slices.pause()
@@ -376,6 +397,8 @@ QUERIES: Sequence[tuple[str, Callable[..., Any]]] = (
     ("applied_index", applied_index),
     ("reset_plans", reset_plans),
     ("has_reset", has_reset),
+    ("group_stakes", group_stakes),
+    ("has_departed", has_departed),
     ("forgotten_index", forgotten_index),
     ("access_revision", access_revision),
 )

@@ -8,6 +8,7 @@ from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import (
     forgotten_index,
     group_backlogs,
+    group_record,
     retention_holders,
     shards_of,
     topic_groups,
@@ -16,6 +17,7 @@ from tallymq.service.core.queries.watching import catch_up_followers
 from tallymq.service.core.survey import ask_each
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.queries import lookup
+from tallymq.txn.queries.departures import left_topic_ms
 
 
 async def groups_of(cluster: Cluster, topic: TopicInfo) -> list[str]:
@@ -27,7 +29,15 @@ async def groups_of(cluster: Cluster, topic: TopicInfo) -> list[str]:
         query = cluster.query_leader if is_stale else cluster.query
         names: list[str] = await query(topic_groups, shard, topic)
         # A group that is being deleted still has positions.
-        return [name for name in names if not is_deleted(cluster, name)]
+        return [name for name in names if not is_deleted(cluster, name) and not await is_leaving(shard, name)]
+
+    async def is_leaving(shard: Shard, group: str) -> bool:
+        """Return whether a group has left the topic, and its positions on a shard are from before that."""
+        left_ms = left_topic_ms(lookup.group(cluster.metadata.view, group), topic.name)
+        if not left_ms:
+            return False
+        record = await cluster.query(group_record, shard, group)
+        return record is not None and left_topic_ms(record.info, topic.name) < left_ms
 
     shards = shards_of(cluster, topic)
     await catch_up_followers(cluster, shards)

@@ -11,6 +11,7 @@ from msgspec.structs import asdict
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import frames_pb2
 from tallymq.proto.broker_logic import dead_letters, delayed, quotas, reconciliation, resets, unfinished
+from tallymq.proto.broker_logic.departures import departure_message
 from tallymq.proto.broker_logic.encoding import delivery_message, transaction_message
 from tallymq.proto.broker_logic.group_options import update_of
 from tallymq.proto.broker_logic.groups import group_message, settings_message, settings_of
@@ -35,6 +36,7 @@ from tallymq.service.core.admin.cluster.setup import NodeZone
 from tallymq.service.core.admin.cluster.upgrades import UpgradeAdmin
 from tallymq.service.core.admin.cluster.zones import ZoneAdmin
 from tallymq.service.core.admin.groups.dead_letters import DeadLetterAdmin
+from tallymq.service.core.admin.groups.departures import DepartureAdmin
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.admin.groups.reconciliation import ReconciliationAdmin
 from tallymq.service.core.admin.groups.replay import ReplayAdmin
@@ -187,6 +189,10 @@ class Admin(AccessHandlers):
     async def delete_group(self, request: pb.DeleteGroupRequest, principal: Principal) -> pb.DeleteGroupReply:
         await self._call(GroupAdmin.delete_group, principal, request.name)
         return pb.DeleteGroupReply()
+
+    async def leave_topic(self, request: pb.LeaveTopicRequest, principal: Principal) -> pb.LeaveTopicReply:
+        arguments = principal, request.group, request.topic
+        return departure_message(await self._call(DepartureAdmin.leave_topic, *arguments, dry_run=request.dry_run))
 
     async def list_dead_letters(
         self, request: pb.ListDeadLettersRequest, principal: Principal

@@ -170,6 +170,12 @@ class Deliveries:
             dead = {offset for offset in old.dead if offset < start}
             self.positions[place] = Position(start, dead=dead, reset_ms=command.reset_ms)
 
+    def left(self, group_number: int, topic_id: int) -> None:
+        """Note that a group has left a topic. If it returns, it is owed every message that is still there."""
+        for place in [*self.positions]:
+            if (place.group_number, place.topic_id) == (group_number, topic_id):
+                self.positions[place] = Position(purge_end=self.positions[place].purge_end)
+
     def advanced(self, place: Place, command: c.AdvanceGroup, followed_until: int) -> None:
         """Note that a mirror skips messages, unless a consumer or a reset has come first."""
         position = self.positions[place]

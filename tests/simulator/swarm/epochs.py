@@ -11,7 +11,7 @@ from tallymq.txn.model import keys
 from tallymq.txn.model.commands import PutNode
 from tallymq.txn.model.state import TopicState
 from tallymq.txn.model.types import NO_QUOTAS, STATE_MACHINE_VERSION
-from tallymq.txn.queries import quotas
+from tallymq.txn.queries import lookup, quotas
 from tallymq.txn.queries.epoch import epoch_state
 from tests.simulator.swarm import catalog, coverage
 from tests.simulator.swarm.actions.client import TENANT
@@ -58,6 +58,10 @@ def begin(world: "Swarm", backup: Backup, survivor: "Node | None") -> None:
         model.lifetimes.trust_clock(model.view)
     repairs = product.begin(shards, lost)
     _check_report(models, repairs)
+    # The metadata adopts the newest options that any shard has, and with them its departures.
+    for group in lookup.group_records(models[0].view, "", 1 << 20):
+        if group.info is not None:
+            models[0].follow_departures(group.name, [each.topic for each in group.info.options])
     for log, model in zip(world.logs, models, strict=True):
         log.model = model
         model.recount()

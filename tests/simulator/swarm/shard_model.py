@@ -20,6 +20,7 @@ from tallymq.txn.model.types import MACHINE_VERSION_11, Delete, Effect, GroupCha
 from tallymq.txn.model.versions import machine_version
 from tallymq.txn.queries import lookup, quotas
 from tallymq.txn.queries.cross_shard import recorded_version
+from tallymq.txn.queries.departures import left_topic_ms
 from tests.simulator.swarm.catalog import Catalog
 from tests.simulator.swarm.clocks import Lifetimes
 from tests.simulator.swarm.deliveries import BY_OFFSETS, Deliveries, Place
@@ -52,6 +53,8 @@ class ShardModel:
         self.lifetimes = Lifetimes()
         self.ids: dict[tuple[int, int], tuple[int, int, int]] = {}
         """The ID of each visible message, by topic id and number."""
+        self._left_ms: dict[tuple[int, str], int] = {}
+        """The last departure that the model has followed, by group number and topic."""
         self._world = world
         self._topic_ids: dict[str, int] = {}
         self._group_numbers: dict[str, int] = {}
@@ -230,8 +233,12 @@ class ShardModel:
             case c.Acknowledge() | c.NegativeAcknowledge() | c.Extend() | c.Release():
                 places = [self.place(command.group, each.topic, each.queue) for each in command.ranges]
                 deliveries.settled(places, command, result, self.stamped_ms)
-            case c.ResetQueue():
+            case c.ResetQueue() if command.reset_ms > self._left_ms.get((place.group_number, command.topic), 0):
                 deliveries.reset(place, command)
+            case c.LeaveTopic():
+                self.follow_departures(command.name, [command.topic])
+            case c.CopyDeparture() | c.PutGroup(new_only=False):
+                self.follow_departures(command.name, [each.topic for each in command.options if each.left_ms])
             case c.AdvanceGroup():
                 deliveries.advanced(place, command, self._followed_until(place))
             case c.TrimQueue():
@@ -249,6 +256,17 @@ class ShardModel:
                 self._append_again(place, command, result.count, copies)
             case c.ConfirmDelete() | c.RemoveTopic():
                 ledger.deleted_us[command.name] = self._world.now_us
+
+    def follow_departures(self, group: str, topics: Sequence[str]) -> None:
+        """Forget a group's positions on those of the topics whose stored time of departure is new."""
+        for topic in topics:
+            number = self.place(group, topic, 0).group_number
+            left_ms = left_topic_ms(lookup.group(self.view, group), topic)
+            if left_ms > self._left_ms.get((number, topic), 0):
+                self._left_ms[number, topic] = left_ms
+                for queue in lookup.queues(self.view, "", 0, 1 << 20):
+                    if queue.topic == topic:
+                        self.deliveries.left(number, queue.topic_id)
 
     def _check_bodies(self, place: Place, spans: Sequence[LeasedSpan]) -> None:
         for span in spans:

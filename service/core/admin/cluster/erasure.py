@@ -10,10 +10,10 @@ import asyncio
 import secrets
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Protocol
 
 from tallymq.proto.broker_logic.validation import check_text
 from tallymq.raftlog.maintenance.erasure import ErasureStatus
@@ -23,6 +23,7 @@ from tallymq.service.core.current_change import current
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.host import Shard
 from tallymq.service.core.queries.replica_queries import group_pages_of, has_group_remnants
+from tallymq.service.core.survey import CallsAt
 from tallymq.service.core.upgrade import require_support, require_version
 from tallymq.txn.model.draft import reading
 from tallymq.txn.model.types import MACHINE_VERSION_15
@@ -35,9 +36,6 @@ IDS_MAX = 64
 PAGE = 200
 TRIM_WAIT_S = 1.0
 ANSWER_S_MAX = 3.0
-
-CallsAt = Callable[[str, float], Callable[..., Awaitable[Any]]]
-"""Returns the operations of a node, with a timeout (`Router.at`)."""
 
 
 class Retention(Protocol):

@@ -21,6 +21,7 @@ FEATURES_BY_VERSION = {
     16: "compact records of purged messages",
     17: "postponing, hourly rates and faster busy keys",
     18: "`group retry`, and turns between new and repeated messages",
+    19: "`group leave`",
 }
 """What waits for each state machine version, in an operator's words."""
 

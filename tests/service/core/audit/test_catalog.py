@@ -11,7 +11,7 @@ AUDITED = [row for row in BY_NAME.values() if row.audit]
 CHANGES = {
     *("create_topic", "update_topic", "delete_topic", "put_group", "update_group", "delete_group", "reset_group"),
     *("delete_dead_letters", "remove", "check_transaction", "decide_transaction"),
-    *("redeliver_messages", "redrive_unless_overtaken", "purge_topic", "retry_messages"),
+    *("redeliver_messages", "redrive_unless_overtaken", "purge_topic", "retry_messages", "leave_topic"),
     *("resize_cluster", "drain_node", "undrain_node", "set_zones", "finish_upgrade"),
     *("begin_backup", "confirm_backup", "end_backup"),
     *("add_node", "remove_node", "replace_node", "transfer_shard", "sync_shard_time", "cancel_operation", "join"),
@@ -31,7 +31,7 @@ OMITTED = {
     *("token", "certificate_request", "format_version", "format_version_max", "has_joined", "machine_version"),
     *("topic_id", "offsets", "caller_time_ms"),
     *("dry_run", "request_id", "after", "limit", "redrive", "digest", "created_ms", "secret", "sealed_secret"),
-    *("owner", "is_orphaned", "holds_messages", "is_idle"),
+    *("owner", "is_orphaned", "holds_messages", "left_ms", "is_idle"),
 }
 
 

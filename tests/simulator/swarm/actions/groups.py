@@ -1,7 +1,9 @@
 """What operators do to consumer groups: settings, resets, dead letters and deletion."""
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.service.core.upgrade import require_version
 from tallymq.txn.model import commands as c
+from tallymq.txn.model.types import MACHINE_VERSION_19
 from tests.simulator.swarm.actions.client import Client, action
 
 
@@ -46,6 +48,20 @@ async def delete_group(client: Client) -> None:
 @action("deletion", 2, c.ForgetGroups)
 async def remove_tombstones(client: Client) -> None:
     client.world.wake_controllers(lambda parts: [parts.shards.reconcile.tombstones])
+
+
+@action("departures", 0.5, c.LeaveTopic)
+async def leave_topic(client: Client) -> None:
+    """The group "late" has no consumers. The others are usually refused."""
+    await client.admin("LeaveTopic", group=client.group() if client.maybe() else "late", topic=client.source())
+
+
+@action("departures", 0.7, c.LeaveTopic, c.CopyDeparture)
+async def leave_and_return(client: Client) -> None:
+    """Skip the check for consumers, as if they had returned just after it."""
+    cluster = client.parts.cluster
+    await require_version(cluster, cluster.metadata, MACHINE_VERSION_19)
+    await client.propose(c.LeaveTopic(client.group(), client.source()))
 
 
 @action("resets", 1.2, c.BeginReset, c.ResetQueue, c.EndReset)

@@ -1,4 +1,4 @@
-"""Consumer groups: the list, one group with its lag, and pausing, limiting, resetting and deleting it."""
+"""Consumer groups: the list, one group with its lag, and the actions on it and on its topics."""
 
 from __future__ import annotations
 
@@ -226,6 +226,57 @@ async def _reset(visit: Visit) -> Done:
     return Done(_address(visit), f"The group is reset: {done.replayed:,} replayed, up to {done.skipped:,} skipped.")
 
 
+def _leave_request(visit: Visit, *, dry_run: bool) -> pb.LeaveTopicRequest:
+    return pb.LeaveTopicRequest(group=visit.text("name"), topic=visit.text("topic"), dry_run=dry_run)
+
+
+def _losses(reply: pb.LeaveTopicReply) -> str:
+    return f"{counted(reply.unread, 'unread message')} and {counted(reply.dead_letters, 'dead letter')}"
+
+
+async def _ask_leave(visit: Visit) -> Prompt:
+    request = _leave_request(visit, dry_run=True)
+    reply = await visit.admin.leave_topic(request, visit.principal)
+    plan = [
+        f"The group gives up {_losses(reply)} for good, and its override and options on this topic.",
+        "The topic's retention no longer waits for the group. The group's other topics are not affected.",
+        "If the group reads the topic again, it starts like a new group. An inbox still skips what it has applied.",
+    ]
+    fields = [Field("confirm", f"Type {request.topic} to confirm", required=True)]
+    title = f"Let {request.group} leave {request.topic}"
+    return Prompt(title, "Leave topic", _address(visit), plan, fields, visit.kept("name", "topic"), is_destructive=True)
+
+
+async def _leave(visit: Visit) -> Done:
+    request = _leave_request(visit, dry_run=False)
+    visit.confirm_name(request.topic)
+    reply = await visit.admin.leave_topic(request, visit.principal)
+    return Done(_address(visit), f"The group has left {request.topic}, and given up {_losses(reply)}.")
+
+
+async def _require_override(visit: Visit) -> None:
+    """Raise Refused unless there is one. PutGroup would create an unknown group, and reset one without a topic."""
+    group = (await get_group(visit)).group
+    if not any(each.topic == visit.text("topic") for each in group.topic_settings):
+        raise invalid("The group has no override on this topic.")
+
+
+async def _ask_remove_override(visit: Visit) -> Prompt:
+    await _require_override(visit)
+    plan = [
+        "The group's own attempts, backoff and lease apply on this topic.",
+        "A consumer that states a retry policy creates the override again at its next start.",
+    ]
+    hidden = visit.kept("name", "topic")
+    return Prompt(f"Remove the override of {_subject(visit)}", "Remove override", _address(visit), plan, hidden=hidden)
+
+
+async def _remove_override(visit: Visit) -> Done:
+    await _require_override(visit)
+    await visit.admin.put_group(pb.PutGroupRequest(name=visit.text("name"), topic=visit.text("topic")), visit.principal)
+    return Done(_address(visit), f"The override of {_subject(visit)} is removed.")
+
+
 async def _ask_delete(visit: Visit) -> Prompt:
     group = (await get_group(visit)).group
     readings, lag = readings_of(group), sum(each.messages for each in group.lags)
@@ -252,5 +303,7 @@ ROUTES: tuple[Page | Action, ...] = (
     Action("group/resume", "groups", partial(_ask_pause, False), partial(_pause, False)),
     Action("group/limit", "groups", _ask_limit, _limit),
     Action("group/reset", "groups", _ask_reset, _reset),
+    Action("group/leave", "groups", _ask_leave, _leave),
+    Action("group/remove-override", "groups", _ask_remove_override, _remove_override),
     Action("group/delete", "groups", _ask_delete, _delete),
 )

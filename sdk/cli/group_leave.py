@@ -1,0 +1,62 @@
+"""`tallymq group leave`: take a group off one of its topics."""
+
+from __future__ import annotations
+
+import click
+
+from tallymq._base.formats import counted
+from tallymq.admin import Departure
+from tallymq.cli.command import Command, Run, confirm, pass_run, yes_option
+from tallymq.cli.failure import required
+from tallymq.cli.printer import item_of
+from tallymq.cli.values import valid_text
+
+ON_RETURN = (
+    "If the group reads the topic again, it starts like a new group: at the oldest message that is left, unless its "
+    "consumer asks for another start. An inbox still skips what it has applied."
+)
+
+
+@click.command(cls=Command, examples=("tallymq group leave shop clicks --dry-run", "tallymq group leave shop clicks"))
+@click.argument("name", type=valid_text)
+@click.argument("topic", type=valid_text)
+@click.option("--dry-run", is_flag=True, help="Count what the group would give up, and change nothing.")
+@yes_option
+@pass_run
+def leave(run: Run, name: str, topic: str, dry_run: bool, yes: bool) -> None:
+    """Take the group NAME off TOPIC, so that the topic's retention no longer waits for it.
+
+    This deletes the group's positions, dead letters, override and options on TOPIC. Its other topics are not affected,
+    and their consumers may keep running. It is refused while a consumer or poller of the group reads TOPIC.
+    """
+    for each in (name, topic):
+        required(each, writes=yes and not dry_run)
+    if dry_run or not yes:
+        plan = run.reader.leave_topic(name, topic, dry_run=True)
+        if dry_run or not plan.was_member:
+            _print(run, plan, dry_run=dry_run)
+            return
+        run.printer.say(ON_RETURN)
+        confirm(f"Let {name} leave {topic}, and give up {_losses(plan)} permanently?", yes=yes)
+    done = run.writer.leave_topic(name, topic)
+    _print(run, done, dry_run=False)
+    if yes and done.was_member:
+        run.printer.say(ON_RETURN)
+
+
+def _losses(departure: Departure) -> str:
+    return f"{counted(departure.unread, 'unread message')} and {counted(departure.dead_letters, 'dead letter')}"
+
+
+def _print(run: Run, departure: Departure, *, dry_run: bool) -> None:
+    group = departure.group
+    topic = departure.topic
+    if run.printer.for_programs:
+        run.printer.one({**item_of(departure), "dry_run": dry_run}, ())
+    elif not departure.was_member:
+        run.printer.heading(f"{group} has nothing on {topic}. `tallymq group show {group}` lists its topics.")
+    elif dry_run:
+        run.printer.heading(f"{group} would leave {topic}, and give up {_losses(departure)}.")
+        run.printer.say(ON_RETURN)
+    else:
+        run.printer.heading(f"{group} has left {topic}, and given up {_losses(departure)}.")

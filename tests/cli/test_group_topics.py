@@ -1,0 +1,79 @@
+"""`tallymq group leave`, and the overrides that `group update` shows and removes."""
+
+from tallymq.proto import admin_pb2 as admin
+from tests.support.cli.outcome import Terminal
+
+LOSSES = admin.LeaveTopicReply(unread=1_200, dead_letters=1, was_member=True)
+DEFAULTS = {"attempts_max": 50, "lease_ms": 30_000, "backoff_ms_min": 1_000, "backoff_ms_max": 300_000}
+OVERRIDDEN = admin.Group(
+    name="billing",
+    settings=DEFAULTS,
+    default_settings=DEFAULTS,
+    topic_settings=[{"topic": "invoices", "settings": DEFAULTS | {"attempts_max": 3}}],
+)
+
+
+def dry_runs(server):
+    return [each.dry_run for each in server.asked["LeaveTopic"]]
+
+
+def test_leave_says_what_is_lost_and_asks(tallymq, server, monkeypatch):
+    server.will("LeaveTopic", LOSSES)
+
+    monkeypatch.setattr("sys.stdin", Terminal("n\n"))
+    declined = tallymq("group", "leave", "shop", "clicks")
+    assert "1,200 unread messages and 1 dead letter" in declined.err
+    assert "starts like a new group" in declined.err
+    assert dry_runs(server) == [True]
+
+    monkeypatch.setattr("sys.stdin", Terminal("y\n"))
+    assert "shop has left clicks" in tallymq("group", "leave", "shop", "clicks").out
+    assert dry_runs(server) == [True, True, False]
+
+
+def test_leave_changes_nothing_without_a_terminal_or_in_a_dry_run(tallymq, server):
+    server.will("LeaveTopic", LOSSES)
+    assert tallymq("group", "leave", "shop", "clicks").code == 2
+    assert "would leave" in tallymq("group", "leave", "shop", "clicks", "--dry-run", "--yes").out
+    assert dry_runs(server) == [True, True]
+
+
+def test_leave_prints_json(tallymq, server):
+    server.will("LeaveTopic", LOSSES)
+    assert tallymq("group", "leave", "shop", "clicks", "--yes", "-o", "json").data == {
+        "group": "shop",
+        "topic": "clicks",
+        "unread": 1_200,
+        "dead_letters": 1,
+        "was_member": True,
+        "dry_run": False,
+    }
+
+
+def test_leave_says_if_the_group_has_nothing_on_the_topic(tallymq, server):
+    server.will("LeaveTopic", admin.LeaveTopicReply())
+    assert "shop has nothing on clikcs" in tallymq("group", "leave", "shop", "clikcs").out
+
+
+def test_update_shows_an_override_and_warns_that_it_hides_the_change(tallymq, server):
+    server.will("UpdateGroup", admin.UpdateGroupReply(group=OVERRIDDEN))
+    ran = tallymq("group", "update", "billing", "--attempts", "50")
+    assert ran.code == 0
+    assert "invoices" in ran.out
+    assert "tallymq group update billing --topic invoices --remove-override" in ran.err
+    (override,) = tallymq("group", "update", "billing", "--attempts", "50", "-o", "json").data["topic_settings"]
+    assert override["attempts_max"] == 3
+
+
+def test_an_override_is_removed(tallymq, server):
+    server.will("GetGroup", admin.GetGroupReply(group=OVERRIDDEN))
+    server.will("PutGroup", admin.PutGroupReply(group={"name": "billing", "settings": DEFAULTS}))
+    ran = tallymq("group", "update", "billing", "--topic", "invoices", "--remove-override", "-o", "json")
+    assert ran.data["topic_settings"] == []
+    assert server.asked["PutGroup"] == [admin.PutGroupRequest(name="billing", topic="invoices")]
+    assert "no override on x" in tallymq("group", "update", "billing", "--topic", "x", "--remove-override").err
+
+
+def test_removing_an_override_needs_a_topic_and_nothing_else(tallymq, server):
+    assert tallymq("group", "update", "billing", "--remove-override").code == 2
+    assert tallymq("group", "update", "billing", "--topic", "t", "--remove-override", "--attempts", "5").code == 2

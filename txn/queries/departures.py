@@ -1,0 +1,37 @@
+"""Queries about a group's departure from a topic: what it would give up, and whether a shard has carried it out."""
+
+from __future__ import annotations
+
+from tallymq.txn.consumption import departure
+from tallymq.txn.consumption.group import present
+from tallymq.txn.model import keys
+from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.draft import reading
+from tallymq.txn.model.outcomes import Rejection
+from tallymq.txn.model.state import CursorState
+from tallymq.txn.model.types import View
+
+
+def left_topic_ms(group: GroupInfo | None, topic: str) -> int:
+    """Return when a group last left a topic, as far as the shard that `group` is from knows; 0 for never."""
+    return 0 if group is None else departure.left_ms(group.options, topic)
+
+
+def is_claimed(view: View, group: str, topic_id: int, queue: int, now_ms: int) -> bool:
+    """Return whether a consumer by offsets has recently read the queue for the group."""
+    cursor = _cursor(view, group, topic_id, queue)
+    return cursor is not None and cursor.offsets is not None and now_ms < cursor.offsets.claimed_until_ms
+
+
+def is_departing(view: View, group: str, topic_id: int, queue: int) -> bool:
+    """Return whether the group has left the topic, and some of its state on the queue is still there."""
+    cursor = _cursor(view, group, topic_id, queue)
+    return cursor is not None and cursor.is_departing
+
+
+def _cursor(view: View, name: str, topic_id: int, queue: int) -> CursorState | None:
+    draft = reading(view)
+    group = present(draft, name)
+    if isinstance(group, Rejection):
+        return None
+    return draft.get(keys.cursor_key(keys.cursor_id_of(topic_id, queue, group.number)), CursorState)
