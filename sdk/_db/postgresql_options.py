@@ -6,7 +6,14 @@ import os
 import re
 from collections.abc import Iterable
 
-from tallymq._db.url_options import Options, invalid_option, is_of_other_tool, no_authorities, system_authorities
+from tallymq._db.url_options import (
+    BOOLEANS,
+    Options,
+    invalid_option,
+    is_of_other_tool,
+    no_authorities,
+    system_authorities,
+)
 from tallymq.exceptions import ConfigurationError
 
 Translated = tuple[tuple[str, str], ...]
@@ -61,6 +68,12 @@ def postgresql_options(given: Options, *, is_jdbc: bool) -> Translated:
         if name in _VALUES and not re.fullmatch(_VALUES[name], value):
             raise invalid_option(name)
     return _with_settings(_with_ssl_mode(options, is_jdbc=is_jdbc), settings)
+
+
+def forbids_named_statements(given: Options) -> bool:
+    """Return whether the options say so, in the words of Prisma or of asyncpg."""
+    options = dict(given)
+    return BOOLEANS.get(options.get("pgbouncer", "").lower(), False) or options.get("statement_cache_size") == "0"
 
 
 def _setting(name: str, value: str) -> str:

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import quote, unquote, unquote_plus, urlencode
 
-from tallymq._db.postgresql_options import postgresql_options
+from tallymq._db.postgresql_options import forbids_named_statements, postgresql_options
 from tallymq.exceptions import ConfigurationError
 
 URL_HINT = "Write postgresql://USER@HOST/NAME, mysql://USER@HOST/NAME or sqlite:///FILE."
@@ -38,6 +38,8 @@ class DatabaseUrl:
     hosts: str
     path: str
     options: tuple[tuple[str, str], ...]
+    forbids_named_statements: bool = False
+    """Whether the URL had `pgbouncer=true` or `statement_cache_size=0`. Neither stays in `options`."""
 
     @property
     def text(self) -> str:
@@ -97,9 +99,10 @@ def _of_server(family: str, driver: str, rest: str, is_jdbc: bool) -> DatabaseUr
         if each is None or int(each[1] or 0) > 65_535:
             raise invalid("a host or port is malformed")
     options = _options(query, has_plus=is_jdbc or not is_libpq)
-    if family == "postgresql":
-        options = postgresql_options(options, is_jdbc=is_jdbc)
-    return DatabaseUrl(family, driver, login, hosts, path, options)
+    if family != "postgresql":
+        return DatabaseUrl(family, driver, login, hosts, path, options)
+    translated = postgresql_options(options, is_jdbc=is_jdbc)
+    return DatabaseUrl(family, driver, login, hosts, path, translated, forbids_named_statements(options))
 
 
 def _options(query: str, *, has_plus: bool) -> tuple[tuple[str, str], ...]:

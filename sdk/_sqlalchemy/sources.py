@@ -24,9 +24,16 @@ from tallymq.exceptions import ConfigurationError
 
 _MYSQL_FAMILIES = {"mysql", "mariadb"}
 _READ_BY_SQLALCHEMY = {"ssl_capath", "ssl_cipher", "ssl_check_hostname"}
+_PYMYSQL_FLAGS = {"ssl_verify_cert", "ssl_verify_identity"}
 _READ_BY_DRIVER: dict[str, set[str]] = {"pymysql": set(), "aiomysql": set(), "mysqldb": {"ssl", "ssl_mode"}}
 """The TLS options that each of our MySQL drivers takes from SQLAlchemy as they are."""
 _READ_BY_OTHER_DRIVERS = {"ssl", "ssl-ca", "sslca", "sslcert"}
+_WITHOUT_NAMED_STATEMENTS: dict[str, dict[str, Any]] = {
+    # SQLAlchemy prepares each statement itself, whatever asyncpg's cache is. The empty name is the unnamed statement.
+    "asyncpg": {"statement_cache_size": 0, "prepared_statement_cache_size": 0, "prepared_statement_name_func": str},
+    "psycopg": {"prepare_threshold": None},
+    "psycopg_async": {"prepare_threshold": None},
+}
 
 
 def from_object(where: Any) -> Source:
@@ -171,6 +178,8 @@ def _for_sqlalchemy(url: urls.DatabaseUrl) -> tuple[str, dict[str, Any]]:
         _check_libpq_options(url)
     elif url.family in _MYSQL_FAMILIES:
         url, arguments = _for_mysql(url)
+    if url.forbids_named_statements:
+        arguments |= _WITHOUT_NAMED_STATEMENTS.get(url.driver, {})
     return url.text, arguments
 
 
@@ -187,8 +196,11 @@ def _for_asyncpg(url: urls.DatabaseUrl) -> tuple[urls.DatabaseUrl, dict[str, Any
 
 
 def _for_mysql(url: urls.DatabaseUrl) -> tuple[urls.DatabaseUrl, dict[str, Any]]:
-    moved = _misread_tls_options(url)
-    arguments = mysql_options.mysql_options(moved)
+    misread = _misread_tls_options(url)
+    moved = [each for each in misread if each[0] not in _READ_BY_SQLALCHEMY] if url.driver == "pymysql" else misread
+    # PyMySQL ignores SQLAlchemy's options once it has one of its own, so say this one in PyMySQL's words.
+    loses_host_check = misread and url.driver == "pymysql" and _is_on(url, "ssl_check_hostname")
+    arguments = mysql_options.mysql_options([*moved, ("ssl_verify_identity", "true")] if loses_host_check else moved)
     options = tuple(each for each in url.options if each not in moved)
     if url.driver in _READ_BY_DRIVER:
         options = tuple(each for each in options if not url_options.is_of_other_tool(each[0]))
@@ -209,10 +221,27 @@ def _misread_tls_options(url: urls.DatabaseUrl) -> list[tuple[str, str]]:
     own = _READ_BY_DRIVER.get(url.driver, _READ_BY_OTHER_DRIVERS)
     if names & (mysql_options.MODE_OPTIONS - own):
         return tls
-    # With one of these flags, PyMySQL forgets the ssl_ca that SQLAlchemy passes, and does not check the host's name.
-    enabled = {name for name, value in tls if url_options.BOOLEANS.get(value.lower())}
-    verifies = "ssl_verify_identity" in enabled or ("ssl_verify_cert" in enabled and "ssl_ca" in names)
-    return [each for each in tls if each[0] not in _READ_BY_SQLALCHEMY] if verifies and url.driver == "pymysql" else []
+    return tls if url.driver == "pymysql" and _verifies_too_little(url) else []
+
+
+def _verifies_too_little(url: urls.DatabaseUrl) -> bool:
+    """Return whether PyMySQL, given the URL by SQLAlchemy, would verify less than the URL asks for."""
+    names = {name for name, _value in url.options}
+    if _is_on(url, "ssl_verify_identity"):
+        return True
+    if _is_on(url, "ssl_verify_cert") is False:
+        return False
+    checks_host = bool(_is_on(url, "ssl_check_hostname"))
+    if names & _PYMYSQL_FLAGS:
+        # A flag arrives as text, so even "false" makes PyMySQL forget the options that SQLAlchemy has read.
+        return checks_host or "ssl_ca" in names
+    # Without an authority, PyMySQL checks nothing.
+    return checks_host and names.isdisjoint({"ssl_ca", "ssl_capath"})
+
+
+def _is_on(url: urls.DatabaseUrl, name: str) -> bool | None:
+    """Return the value of a flag, or None if the URL lacks it."""
+    return url_options.BOOLEANS.get(dict(url.options).get(name, "").lower())
 
 
 def _check_libpq_options(url: urls.DatabaseUrl) -> None:

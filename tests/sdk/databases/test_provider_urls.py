@@ -6,6 +6,7 @@ import sys
 from urllib.parse import quote
 
 import pytest
+from sqlalchemy import text
 
 from tallymq import ConfigurationError, Unavailable
 from tallymq._db import urls
@@ -13,7 +14,7 @@ from tallymq._db.sources import by_url, source_of
 from tallymq._db.steps import Statement
 from tallymq.relay.database import Database
 from tests.support.sdk.processes import run_program
-from tests.support.servers import MariaDb, Postgres
+from tests.support.servers import MariaDb, PgBouncer, Postgres
 from tests.support.tables import for_each
 
 ON_TLS = "SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
@@ -160,6 +161,41 @@ def test_mysql_urls_connect_and_verify(mariadb, certificates, trust, scheme):
         "useSSL=true&requireSSL=true&verifyServerCertificate=false&serverVersion=8.0.32&connect_timeout=30",
     ):
         assert answer(place + query, CIPHER), query
+
+
+@pytest.mark.needs_mariadb
+def test_a_url_for_pymysql_verifies_all_that_it_asks_for(mariadb, certificates, trust):
+    place = f"mysql+pymysql://root@127.0.0.1:{mariadb.port}/bank?"
+    misnamed = place.replace("127.0.0.1", "127.1")
+    ours = f"ssl_ca={certificates}/ours/ca.pem"
+    others = f"ssl_ca={certificates}/other/ca.pem"
+    for query in (f"{ours}&ssl_verify_cert=true", f"{ours}&ssl-mode=VERIFY_CA", "ssl_verify_cert=true", "charset=utf8"):
+        assert answer(f"{place}{query}&ssl_check_hostname=true", CIPHER), query
+        with pytest.raises(Unavailable, match="mismatch"):
+            answer(f"{misnamed}{query}&ssl_check_hostname=true", CIPHER)
+    assert answer(f"{misnamed}{ours}&ssl_verify_identity=false", CIPHER)
+    with pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+        answer(f"{place}{others}&ssl_verify_identity=false", CIPHER)
+    assert answer(f"{misnamed}{others}&ssl_verify_cert=false", CIPHER)
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.needs_pgbouncer
+@pytest.mark.parametrize("option", ["pgbouncer=true", "statement_cache_size=0"])
+async def test_a_url_with_a_driver_may_forbid_named_statements(postgres, option):
+    async def count_named_statements(url):
+        _adapter, connection = await source_of(url).open_async()
+        # psycopg prepares a statement from its sixth execution on.
+        counts = [await connection.scalar(text("SELECT count(*) FROM pg_prepared_statements")) for _ in range(8)]
+        await connection.close()
+        await connection.engine.dispose()
+        return counts[-1]
+
+    with PgBouncer(postgres) as bouncer:
+        for driver in ("asyncpg", "psycopg_async"):
+            place = f"postgresql+{driver}://bank@127.0.0.1:{{}}/postgres"
+            assert await count_named_statements(f"{place.format(bouncer.port)}?{option}") == 0
+            assert await count_named_statements(place.format(postgres.port)) > 0
 
 
 @pytest.mark.needs_mariadb
