@@ -1,15 +1,18 @@
 """Run the conformance suite on a client's program: see clients/conformance.md."""
 
 import argparse
+import os
 import shutil
 import sys
 import tempfile
 from pathlib import Path
 
 from tests.conformance.database import DIALECTS
+from tests.conformance.network import machines
 from tests.conformance.program import ProgramError
 from tests.conformance.runner import LEVELS, run
 from tests.support.needs import missing
+from tests.support.network import ISOLATED
 
 
 def main() -> int:
@@ -17,6 +20,7 @@ def main() -> int:
     parser.add_argument("--database", choices=DIALECTS, default="postgresql")
     parser.add_argument("--level", choices=LEVELS, default="core")
     parser.add_argument("--only", action="append", metavar="TEXT", help="run the scenarios with this in their names")
+    parser.add_argument("--isolated", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("command", nargs="+", help="the program and its arguments, after --")
     options = parser.parse_args()
     level = LEVELS[options.level]
@@ -27,6 +31,13 @@ def main() -> int:
         parser.error(f"{options.command[0]} is not an executable program")
     if reason := missing(DIALECTS[options.database].mark):
         parser.error(f"the suite {reason}")
+    if options.level == "network":
+        if reason := missing("needs_root") or missing("needs_nft"):
+            parser.error(f"this level {reason}")
+        if not options.isolated:
+            command = [*ISOLATED, sys.executable, "-m", "tests.conformance", "--isolated", *sys.argv[1:]]
+            os.execvp(command[0], command)
+        machines.network()
 
     folder = Path(tempfile.mkdtemp(prefix="tallymq-conformance-"))
     try:

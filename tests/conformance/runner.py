@@ -15,6 +15,7 @@ from tests.conformance import independent, receiving, sending
 from tests.conformance.broker import Broker, ProxiedNode, proxied_node
 from tests.conformance.database import DIALECTS, Database
 from tests.conformance.faults import Link
+from tests.conformance.network import silent_nodes, silent_workers
 from tests.conformance.production import (
     attempts,
     credentials,
@@ -48,7 +49,13 @@ PRODUCTION_SCENARIOS = _scenarios_in(
     attempts, traces, payloads,
 )  # fmt: skip
 INDEPENDENT_SCENARIOS = _scenarios_in(independent)
-LEVELS = {"core": SCENARIOS, "production": PRODUCTION_SCENARIOS, "independent": INDEPENDENT_SCENARIOS}
+NETWORK_SCENARIOS = _scenarios_in(silent_workers, silent_nodes)
+LEVELS = {
+    "core": SCENARIOS,
+    "production": PRODUCTION_SCENARIOS,
+    "independent": INDEPENDENT_SCENARIOS,
+    "network": NETWORK_SCENARIOS,
+}
 SNAPSHOT_SCENARIOS = [each for each in SCENARIOS if each.rule in {"snapshots", "stale-deliveries"}]
 """Those for which a client needs other steps on MySQL."""
 LANES = 3
@@ -65,7 +72,7 @@ class Verdict:
     def __str__(self) -> str:
         lines = [f"{self.result:7} {self.scenario.name}", self.reason]
         if self.result == "FAILED":
-            page = PRODUCTION_RULES if self.scenario in PRODUCTION_SCENARIOS else RULES
+            page = PRODUCTION_RULES if self.scenario in PRODUCTION_SCENARIOS + NETWORK_SCENARIOS else RULES
             lines += [f"rule: {page}#{self.scenario.rule}", f"log: {self.log}"]
         return "\n        ".join(filter(None, lines))
 

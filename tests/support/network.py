@@ -5,13 +5,14 @@ concurrent networks cannot interfere with each other.
 """
 
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 SUBNET = "10.77.0"
 OUTSIDE = f"{SUBNET}.254"
 """The address of the process that created the network."""
 BRIDGE = "switch"
+HOOKS = ("input", "output")
 NAMESPACES = Path("/run/netns")
 
 ISOLATED = ("unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc")
@@ -52,8 +53,9 @@ class Network:
         for device in ("lo", "eth0"):
             run("ip", "-n", name, "link", "set", device, "up")
         self._inside(name, "nft", "add", "table", "inet", "faults")
-        chain = "{ type filter hook input priority 0; policy accept; }"
-        self._inside(name, "nft", f"add chain inet faults input {chain}")
+        for hook in HOOKS:
+            chain = f"{{ type filter hook {hook} priority 0; policy accept; }}"
+            self._inside(name, "nft", f"add chain inet faults {hook} {chain}")
         self.addresses[name] = address
         return address
 
@@ -70,6 +72,13 @@ class Network:
         """Drop all packets from `sources` to `name`."""
         for source in sources:
             self._inside(name, "nft", f"add rule inet faults input ip saddr {self.addresses[source]} drop")
+
+    def cut(self, name: str, addresses: Iterable[str], ports: Collection[int] = ()) -> None:
+        """Drop all packets between `name` and these addresses, or only those of these ports there."""
+        hosts = ", ".join(addresses)
+        for hook, end in zip(HOOKS, "sd", strict=True):
+            only = f"tcp {end}port {{ {', '.join(map(str, ports))} }}" if ports else ""
+            self._inside(name, "nft", f"add rule inet faults {hook} ip {end}addr {{ {hosts} }} {only} drop")
 
     def hide(self, name: str, port: int) -> None:
         """Drop all packets from outside the machines to one port of `name`."""
@@ -89,7 +98,7 @@ class Network:
     def heal(self) -> None:
         """Remove all network faults."""
         for name in self.addresses:
-            self._inside(name, "nft", "flush", "chain", "inet", "faults", "input")
+            self._inside(name, "nft", "flush", "table", "inet", "faults")
             subprocess.run(
                 [*self.wrapper(name), "tc", "qdisc", "del", "dev", "eth0", "root"], capture_output=True, check=False
             )

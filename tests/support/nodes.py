@@ -190,11 +190,12 @@ class Cluster:
         tls: bool = True,
         hosts: Sequence[str] = (),
         operator: str = "",
+        dns_name: str = "",
     ) -> "Cluster":
         """Create folders, certificates and configurations without starting the nodes.
 
         `hosts` gives each node's address. With `operator`, clients use mutual TLS and that name may administer the
-        cluster.
+        cluster. With `dns_name`, the nodes have the same client port, and that name in their certificates.
         """
         names = [f"node-{number}" for number in range(1, node_count + 1)]
         addresses = hosts or ["127.0.0.1"] * node_count
@@ -202,10 +203,12 @@ class Cluster:
         for node in nodes:
             node.folder.mkdir(parents=True)
             node.data = node.folder / "data"
+            if dns_name:
+                node.client_port = nodes[0].client_port
         if tls and node_count > 1:
             authority = Authority.open(folder / "certs")
             for name in filter(None, [*names, operator]):
-                authority.issue(name, addresses, days=365)
+                authority.issue(name, [*addresses, dns_name] if dns_name else addresses, days=365)
         for node in nodes:
             own = dict(settings or {})
             if operator:

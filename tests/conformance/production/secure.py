@@ -1,7 +1,7 @@
 """A cluster as it runs in production: three nodes, mutual TLS, and enforced grants."""
 
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -31,11 +31,13 @@ class SecureCluster:
 
 
 @contextmanager
-def secure_cluster(settings: Mapping[str, object] | None = None) -> Iterator[SecureCluster]:
+def secure_cluster(
+    settings: Mapping[str, object] | None = None, create: Callable[..., Cluster] = Cluster.create
+) -> Iterator[SecureCluster]:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tallymq-cluster-")))
         settings = {"shards": QUEUES, **(settings or {})}
-        cluster = stack.enter_context(Cluster.create(folder, settings=settings, operator=OPERATOR))
+        cluster = stack.enter_context(create(folder, settings=settings, operator=OPERATOR))
         cluster.start()
         node = cluster.nodes[0]
         tally = stack.enter_context(Tally(cluster.url, tls=node.certificates.tls, timeout_s=DEADLINE_S))
@@ -104,9 +106,11 @@ class Account:
 
 
 @contextmanager
-def secured(rig: Rig, settings: Mapping[str, object] | None = None) -> Iterator[Account]:
+def secured(
+    rig: Rig, settings: Mapping[str, object] | None = None, create: Callable[..., Cluster] = Cluster.create
+) -> Iterator[Account]:
     """Move a scenario to a secure cluster of its own."""
-    with secure_cluster(settings) as secure:
+    with secure_cluster(settings, create) as secure:
         rig.broker = Broker(secure.tally, secure.stub, rig.broker.group)
         yield Account(secure, rig.broker)
         if rig.is_serving:

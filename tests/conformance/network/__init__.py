@@ -1,0 +1,1 @@
+"""The level `network`: packets are dropped in silence, and the fault stays until its scenario ends."""
