@@ -25,6 +25,7 @@ from tallymq._db.reach import Reach
 from tallymq._outbox import rows as outbox
 from tallymq._produce.engine import Engine
 from tallymq.exceptions import ClosedError, ConfigurationError, TallyError
+from tallymq.proto.refusals import Error
 
 log = logging.getLogger("tallymq")
 
@@ -101,7 +102,9 @@ class Outbox:
 
     def mark_unavailable(self, error: TallyError) -> Deferred:
         """Record that the broker is unavailable and return Deferred. Re-raise an error that a retry cannot fix."""
-        if not error.retryable or isinstance(error, ClosedError):
+        # A credential that has stopped working keeps the broker away like an outage, until an operator replaces it.
+        is_locked_out = error.name == Error.UNAUTHENTICATED and bool(self._engine.routes.addresses)
+        if not (error.retryable or is_locked_out) or isinstance(error, ClosedError):
             raise error
         if not self._unavailable:
             log.warning("The broker cannot be reached; messages go into the outbox until it can: %s", error)

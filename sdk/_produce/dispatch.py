@@ -69,6 +69,10 @@ class Dispatcher:
 
     def _retry_without_leader(self, frame: Frame, *, is_redirect: bool = False) -> None:
         """Retry a frame whose shard has no known leader, or fail it if that has lasted too long."""
+        # No caller waits for a decision, and it can still arrive once the credential is mended.
+        if frame.kind != "decide" and (rejection := self._routes.rejection_since(frame.created_time)):
+            self._reject(frame, copy_of(rejection))
+            return
         problem = Unavailable(
             f"No node leads shard {frame.accumulator.shard}: most of its nodes are down or cut off from each other, "
             f"or an election is in progress.{self._routes.connect_error}"

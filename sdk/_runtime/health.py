@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from tallymq._base.failure_streak import without_cause
 from tallymq._base.metrics_server import MetricsServer, page_of
 from tallymq._transport.routes import Routes
+from tallymq.exceptions import TallyError
 from tallymq.types import Health, jitter
 
 RETRY_S = 2.0
@@ -17,6 +18,12 @@ NO_BROKER = Health(is_live=True, problems=("The client cannot reach the broker."
 CLOSING = Health(is_live=True, problems=("The client is closing.",))
 CLOSED = Health(is_live=False, problems=("The client is closed.",))
 METRICS = {"tallymq_worker_up": ("gauge", "1 if the worker is ready")}
+
+
+def rejected(error: TallyError) -> Health:
+    """Return the cause of a rejection as a failing loop, so that pages without a credential leave it out."""
+    problems = (f"Logging in to the broker keeps failing: {error.message}",)
+    return Health(is_live=True, problems=problems, background_problems=problems)
 
 
 def combined(parts: Sequence[Health]) -> Health:
@@ -34,7 +41,7 @@ async def watch_broker(routes: Routes) -> None:
     routes.refresh_soon()
     while True:
         await asyncio.sleep(jitter(RETRY_S))
-        if routes.unreachable_since is not None:
+        if routes.unreachable_since is not None or routes.rejection is not None:
             routes.refresh_soon()
 
 

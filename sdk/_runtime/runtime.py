@@ -48,6 +48,7 @@ from tallymq._runtime.health import (
     NOT_STARTED,
     combined,
     health_server,
+    rejected,
     watch_broker,
 )
 from tallymq._runtime.renaming import refuse_renamed
@@ -276,6 +277,10 @@ class Runtime:
             parts.append(NO_SESSION)
         if self._watches_broker and self.cluster.routes.unreachable_since is not None:
             parts.append(NO_BROKER)
+        # Without `watch_broker`, no poll need follow once the streams are open again, so the rejection may be over.
+        rejection = self.cluster.routes.rejection
+        if rejection and (self._watches_broker or any(part.problems for part in parts)):
+            parts.append(rejected(rejection.error))
         return combined([*parts, *(each.health() for each in self._streaks())])
 
     def _streaks(self) -> list[FailureStreak]:

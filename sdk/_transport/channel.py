@@ -71,6 +71,8 @@ _CUT = f"Stream reset by remote party, error_code: {ErrorCodes.INTERNAL_ERROR}"
 
 OPEN_TIMEOUT_S = 10.0
 """The timeout for opening a stream. grpclib does not notice a lost connection while it waits for buffer space."""
+LATE_ANSWER_S = 1.5
+"""How long a quiet connection may stay silent after a new one to its address was answered."""
 WINDOW_BYTES = 16 * 1024 * 1024
 """The HTTP/2 flow-control window: enough for a few of the largest replies."""
 
@@ -88,6 +90,10 @@ class CredentialReplaced(Unavailable):
 
 class StreamCut(ConnectionError):
     """The peer reset a stream without a status. nginx does that once a stream's requests exceed its size limit."""
+
+
+class _HungUp(ConnectionError):
+    """The peer accepted a connection, and closed it before its HTTP/2 settings."""
 
 
 class _Codec(CodecBase):
@@ -126,16 +132,21 @@ class _Http2(H2Protocol):
     grpclib's own keepalive is not used: it expires while the loop is blocked, and accepts only the ping's answer.
     """
 
-    def __init__(self, config: Configuration, h2_config: H2Configuration, live: set[_Http2]) -> None:
+    def __init__(
+        self, config: Configuration, h2_config: H2Configuration, live: set[_Http2], doubt: Callable[[_Http2], None]
+    ) -> None:
         super().__init__(Handler(), config, h2_config)
         self._live = live
+        self._doubt = doubt
         self._settled = asyncio.Event()
         self._error: BaseException | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._transport = cast("asyncio.Transport", transport)
-        self._keepalive = Keepalive(self._ping, self._unsent, lambda: self.abort("no answer to a ping"))
+        self._keepalive = Keepalive(
+            self._ping, self._unsent, lambda: self.abort("no answer to a ping"), lambda: self._doubt(self)
+        )
         self.processor.processors[RemoteSettingsChanged] = self._settings_received
         self.processor.processors[StreamReset] = self._reset_received
         self.connection._connection._frame_dispatch_table[GoAwayFrame] = self._goaway_received
@@ -203,7 +214,7 @@ class _Http2(H2Protocol):
         """Wait for the server's SETTINGS: a frozen node or a proxy without a backend accepts, but sends none."""
         await self._settled.wait()
         if self.connection.is_closing():
-            raise ConnectionError(str(self._error or "the connection was closed during the HTTP/2 handshake"))
+            raise _HungUp(str(self._error or "the connection was closed during the HTTP/2 handshake"))
 
     def abort(self, reason: str = "Connection closed") -> None:
         """Fail the open calls and close the socket without flushing it."""
@@ -268,6 +279,9 @@ class _Connection(Channel):
         """Why there is no connection, from the start of an attempt until one succeeds."""
         self.connect_reason = ""
         """The same in a few words, without the address."""
+        self.has_expired_certificate = False
+        """Whether the last attempt ended in its handshake, with a client certificate that has expired."""
+        self._doubting: asyncio.Task[None] | None = None
 
     @property
     def _connected(self) -> bool:
@@ -302,7 +316,16 @@ class _Connection(Channel):
                 ips = local_only(ips)
             self._protocol = await connect_first(ips, self._connect_to, _Http2.abort)
             self.connect_error = ""
+            self.has_expired_certificate = False
         except OSError as error:
+            # A node that refuses a certificate just closes the connection, so only the client can tell why.
+            was_hung_up = isinstance(error, ssl.SSLError | ConnectionResetError | BrokenPipeError | _HungUp)
+            expiry = self._credentials.expiry_problem() if self._credentials and was_hung_up else ""
+            self.has_expired_certificate = bool(expiry)
+            if expiry:
+                self.connect_error = f"{self.address} refuses the connection: {expiry}."
+                self.connect_reason = expiry
+                return
             self.connect_error = self._describe(str(error) or "no answer")
             number = None if isinstance(error, ssl.SSLError) else error.errno
             self.connect_reason = os.strerror(number).lower() if number else str(error) or "no answer"
@@ -311,6 +334,11 @@ class _Connection(Channel):
     def current(self) -> _Http2 | None:
         """The connection on which calls begin, if it is open."""
         return cast("_Http2", self._protocol) if self._connected else None
+
+    @property
+    def tasks(self) -> list[asyncio.Task[None]]:
+        """The connection attempts, which `close` cancels."""
+        return [task for task in (self.connecting, self._doubting) if task is not None]
 
     @property
     def ignored_probes(self) -> int:
@@ -325,11 +353,7 @@ class _Connection(Channel):
         deadline = self._loop.time() + timeout_s
         try:
             async with asyncio.timeout_at(deadline):
-                ips = await self._resolver.resolve()
-                second = await connect_first(
-                    local_only(ips) if self._is_local_only else ips, self._connect_to, _Http2.abort
-                )
-            second.abort()
+                await self._try_second_connection()
         except OSError:
             await asyncio.sleep(deadline - self._loop.time())
             if self.current is current and self.ignored_probes:
@@ -338,10 +362,29 @@ class _Connection(Channel):
                 return True
         return False
 
+    def _doubt(self, quiet: _Http2) -> None:
+        if self._doubting is None or self._doubting.done():
+            self._doubting = asyncio.create_task(self._close_if_forgotten(quiet))
+
+    async def _close_if_forgotten(self, quiet: _Http2) -> None:
+        """Close a connection that stays silent while its address answers a new one, as after a NAT has forgotten it."""
+        with contextlib.suppress(OSError):
+            await self._try_second_connection()
+            # A peer that was frozen answers both connections, but perhaps the new one first.
+            await asyncio.sleep(LATE_ANSWER_S)
+            if quiet._keepalive.is_doubted and not quiet._unsent():
+                quiet.abort("no answer, although a new connection gets one")
+
+    async def _try_second_connection(self) -> None:
+        """Open another connection, and close it. Raises OSError."""
+        ips = await self._resolver.resolve()
+        second = await connect_first(local_only(ips) if self._is_local_only else ips, self._connect_to, _Http2.abort)
+        second.abort()
+
     async def _connect_to(self, ip: str) -> _Http2:
         context = None if self._credentials is None else self._credentials.context()
         _, protocol = await self._loop.create_connection(
-            lambda: _Http2(self._config, self._h2_config, self.live),
+            lambda: _Http2(self._config, self._h2_config, self.live, self._doubt),
             ip,
             self._port,
             ssl=context,
@@ -355,8 +398,8 @@ class _Connection(Channel):
         return protocol
 
     def close(self) -> None:
-        if self.connecting is not None:
-            self.connecting.cancel()
+        for task in self.tasks:
+            task.cancel()
         for protocol in self.live - {self._protocol}:
             protocol.abort()
         super().close()
@@ -646,6 +689,11 @@ class Channels:
         """Return, by address, why the latest connection attempt has not succeeded."""
         return {each.address: each.connect_error for each in self._connections if each.connect_error}
 
+    @property
+    def has_expired_certificate(self) -> bool:
+        """Whether a node has refused the latest connection to it, and the client's certificate has expired."""
+        return any(each.has_expired_certificate for each in self._connections)
+
     def probe(self, addresses: Collection[str]) -> None:
         """Probe the open connections to these addresses that are quiet. Call it at a steady pace."""
         for each in self._connections:
@@ -701,7 +749,7 @@ class Channels:
 
     async def wait_closed(self) -> None:
         """Wait until the connection attempts that close() cancelled have ended."""
-        attempts = [each.connecting for each in self._connections if each.connecting is not None]
+        attempts = [task for each in self._connections for task in each.tasks]
         attempts += [self.bearer.loading] if self.bearer and self.bearer.loading else []
         await asyncio.gather(*attempts, return_exceptions=True)
 

@@ -15,19 +15,33 @@ PROBE_AFTER_S = 1.0
 """Probe a connection that the client depends on once nothing has arrived for this long."""
 SILENT_PROBES = 3
 """A node is silent once it has ignored this many probes. Like the steps of a ping, they are counted and not timed."""
+DOUBT_PROBES = 6
+DOUBT_STEPS = 2
+"""A connection is doubted once it has ignored so many probes, or a ping for so many steps."""
 
 
 class Keepalive:
-    """The timers of one connection. `unsent` returns the size of its write buffer; `expire` closes it."""
+    """The timers of one connection. `unsent` returns the size of its write buffer; `expire` closes it.
 
-    def __init__(self, ping: Callable[[], None], unsent: Callable[[], int], expire: Callable[[], None]) -> None:
+    `doubt` is called once in each silence, well before `expire`.
+    """
+
+    def __init__(
+        self,
+        ping: Callable[[], None],
+        unsent: Callable[[], int],
+        expire: Callable[[], None],
+        doubt: Callable[[], None] = lambda: None,
+    ) -> None:
         self._loop = asyncio.get_running_loop()
         self._ping = ping
         self._unsent = unsent
         self._expire = expire
+        self._doubt = doubt
         self._received_time = self._loop.time()
         self._awaits_answer = False
         self.ignored_probes = 0
+        self.is_doubted = False
         self._timer = self._loop.call_later(PING_AFTER_S, self._ping_if_quiet)
 
     def received(self) -> None:
@@ -35,6 +49,7 @@ class Keepalive:
         self._received_time = self._loop.time()
         self._awaits_answer = False
         self.ignored_probes = 0
+        self.is_doubted = False
 
     def probe(self, send: Callable[[], None]) -> None:
         """Count a probe if the connection is quiet. Only the first of a series is sent. It closes nothing."""
@@ -42,10 +57,17 @@ class Keepalive:
             self.ignored_probes += 1
             if self.ignored_probes == 1:
                 send()
+            elif self.ignored_probes == DOUBT_PROBES:
+                self._doubt_once()
 
     def stop(self) -> None:
         """Cancel the timers."""
         self._timer.cancel()
+
+    def _doubt_once(self) -> None:
+        if not self.is_doubted:
+            self.is_doubted = True
+            self._doubt()
 
     def _ping_if_quiet(self) -> None:
         left_s = self._received_time + PING_AFTER_S - self._loop.time()
@@ -66,6 +88,8 @@ class Keepalive:
             # The ping is queued behind a large request on a slow link that still makes progress.
             self._wait(PING_TIMEOUT_STEPS)
         elif steps_left:
+            if steps_left == PING_TIMEOUT_STEPS - DOUBT_STEPS:
+                self._doubt_once()
             self._wait(steps_left)
         else:
             self._expire()

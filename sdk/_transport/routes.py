@@ -6,9 +6,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
+from typing import NamedTuple
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
+from tallymq._transport.attempts import copy_of
 from tallymq._transport.channel import FORWARDING, PERMISSION_DENIED, UNAUTHENTICATED, Channels
 from tallymq._transport.clock import BrokerClock
 from tallymq._transport.fallback import Fallback
@@ -37,6 +39,13 @@ BeforeLookup = Callable[[str, float], Awaitable[None]]
 """Gets a topic without a route and a deadline (loop time), and may create the topic."""
 
 
+class Rejection(NamedTuple):
+    """The cluster's refusal of this client's credential. `asked_time` is when the refused poll began."""
+
+    error: TallyError
+    asked_time: float
+
+
 class Routes:
     """Decides when to ask for routes, and applies them to the parts in `routing`. Runs on the engine's loop.
 
@@ -61,6 +70,8 @@ class Routes:
         """Called when the leaders or the nodes may have changed."""
         self.slow: Collection[str] = ()
         """Nodes that leave requests unanswered. A former leader among them would still name itself."""
+        self.rejection: Rejection | None = None
+        """Set while the last poll failed for the client's credential. No node then names a leader."""
 
         self._path = Path(seeds, forwarding)
         self._leaders = LeaderTable()
@@ -213,6 +224,7 @@ class Routes:
         asked = 0
         retry = 0
         loop = asyncio.get_running_loop()
+        began = loop.time()
         while topic not in self.topics:
             self._topics.want([topic])
             problem: TallyError | None = None
@@ -221,7 +233,7 @@ class Routes:
             except (ClosedError, ConfigurationError):
                 raise
             except TallyError as error:
-                if error.name == UNAUTHENTICATED:
+                if error.name == UNAUTHENTICATED or self.rejection_since(began):
                     raise
                 problem = error
             if topic in self.topics:
@@ -257,6 +269,10 @@ class Routes:
     def asked_time(self) -> float:
         """When the last refresh began, in loop time."""
         return self._refresh.began_time
+
+    def rejection_since(self, time: float) -> TallyError | None:
+        """Return the refusal of a poll that began at this loop time or later. An older one may be out of date."""
+        return self.rejection.error if self.rejection and self.rejection.asked_time >= time else None
 
     def is_older(self, seconds: float) -> bool:
         """Return whether the last refresh began at least this long ago."""
@@ -296,6 +312,16 @@ class Routes:
             await self._fallback.close()
 
     async def _poll(self) -> None:
+        try:
+            await self._ask_until_answered()
+        except TallyError as error:
+            is_refused_by_all = self._channels.has_expired_certificate and self.unreachable_since is not None
+            is_rejected = error.name == UNAUTHENTICATED or is_refused_by_all
+            self.rejection = Rejection(copy_of(error), self.asked_time) if is_rejected else None
+            raise
+        self.rejection = None
+
+    async def _ask_until_answered(self) -> None:
         while True:
             names = self._topics.to_request()
             candidates = self._requests.candidates(self._leaders, self.slow)

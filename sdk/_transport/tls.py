@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import re
 import ssl
 import time
+from datetime import UTC, datetime
 from pathlib import Path
 
 from tallymq.exceptions import ConfigurationError
@@ -14,6 +16,11 @@ from tallymq.types import Tls
 RENEWAL_S = 2.0
 """How long after a file has changed a new client waits for the rest of the renewal."""
 RETRY_S = 0.01
+
+_PEM = re.compile(r"-----BEGIN CERTIFICATE-----.+?-----END CERTIFICATE-----", re.DOTALL)
+_TIME = rb"(?:\x17\x0d\d{12}Z|\x18\x0f\d{14}Z)"
+_VALIDITY = re.compile(rb"\x30[\x1e\x20\x22]" + _TIME + rb"\x17\x0d(\d{12})Z")
+"""A certificate's period in DER (RFC 5280, 4.1.2.5), if it ends before 2050. `ssl` reads only a peer's."""
 
 log = logging.getLogger("tallymq")
 
@@ -41,6 +48,19 @@ class Credentials:
         except (OSError, ConfigurationError) as error:
             log.warning("The TLS files cannot be used now; connections use their previous contents: %s", error)
         return self._context
+
+    def expiry_problem(self) -> str:
+        """Return that the client's certificate has expired, or "" if it has not or there is none."""
+        try:
+            # The first certificate of a chain is the client's own.
+            pem = self._tls.certificate and _PEM.search(Path(self._tls.certificate).read_text("latin-1"))
+            period = _VALIDITY.search(ssl.PEM_cert_to_DER_cert(pem[0])) if pem else None
+            end = period and datetime.strptime(f"20{period[1].decode()}Z", "%Y%m%d%H%M%S%z")
+        except (OSError, ValueError):
+            return ""
+        if end is None or end > datetime.now(UTC):
+            return ""
+        return f"the client certificate {self._tls.certificate} has expired, at {end:%Y-%m-%d %H:%M:%S} UTC"
 
     def _first_context(self) -> ssl.SSLContext:
         """Wait out a renewal, which replaces the key and the certificate one after the other. Blocks."""

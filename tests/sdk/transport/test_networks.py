@@ -81,6 +81,21 @@ async def test_a_client_recovers_when_its_port_mapping_forgets_the_connection(
                 await asyncio.wait_for(idle._runtime._sessions.wait_until_open(), 60)
 
 
+@pytest.mark.parametrize("is_probed", [False, True], ids=["pinged", "probed"])
+async def test_a_forgotten_connection_is_closed_once_a_new_one_is_answered(channels, monkeypatch, is_probed) -> None:
+    monkeypatch.setattr(_keepalive, "PING_AFTER_S", 600.0 if is_probed else 0.1)
+    monkeypatch.setattr(_keepalive, "PING_TIMEOUT_S", 600.0)
+    monkeypatch.setattr(_keepalive, "PING_TIMEOUT_STEPS", 6_000)
+    async with serving(Knowing({})) as address:
+        with TcpProxy(address) as proxy:
+            channel = channels.of(proxy.address)
+            await route(channel)
+            proxy.forget()
+            await until(lambda: channels.probe([proxy.address] if is_probed else []) or not channel.is_connected)
+            await route(channel)
+            assert proxy.accepted >= 3
+
+
 async def test_pings_stay_within_the_default_policy_of_grpc_servers(channels: Channels) -> None:
     async with serving(Knowing({})) as address:
         channel = channels.of(address)

@@ -4,6 +4,7 @@ import asyncio
 import base64
 
 import aiohttp
+import aiosqlite
 import grpc
 import pytest
 
@@ -17,6 +18,7 @@ from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.fronts.http.guard import SUPERVISOR_HEADER, supervisor_claim
 from tests.service.core.identity.support import Users
 from tests.support.service.running import SECONDS, error_info, running
+from tests.support.waiting import until
 
 
 @pytest.fixture
@@ -118,6 +120,39 @@ async def test_a_client_follows_its_file_when_the_key_of_its_open_stream_is_dele
         await users.delete_key("alice", new)
         with pytest.raises(Unauthenticated):
             await tally.publish("orders", b"3")
+
+
+async def test_each_publish_and_health_name_a_deleted_key_until_its_file_is_mended(users, tmp_path):
+    file = tmp_path / "key"
+    file.write_text(old := await users.add_key("alice"))
+    await users.enforce()
+    tally = AsyncTally(users.url, credential_file=file, timeout_s=600, fail_fast=False)
+    async with asyncio.timeout(SECONDS), tally:
+        await tally.start()
+        await tally.publish("orders", b"1")
+        await users.delete_key("alice", old)
+        for _ in range(4):
+            with pytest.raises(Unauthenticated):
+                await tally.publish("orders", b"2")
+        await until(lambda: "access key" in str(tally.health().problems))
+        file.write_text(await users.add_key("alice"))
+        await until(lambda: not tally.health().problems)
+        assert (await tally.publish("orders", b"3")).offset == 1
+
+
+async def test_a_client_with_a_fallback_commits_while_its_key_is_rejected(users, tmp_path, bank):
+    file = tmp_path / "key"
+    file.write_text(old := await users.add_key("alice"))
+    await users.enforce()
+    path = bank("shop")
+    options = {"service": "shop", "database": f"sqlite:///{path}", "fallback": "outbox"}
+    async with AsyncTally(users.url, credential_file=file, **options) as tally, aiosqlite.connect(path) as db:
+        await tally.start()
+        await tally.publish("orders", b"1")
+        await users.delete_key("alice", old)
+        async with tally.transaction(db) as tx:
+            tx.publish("orders", b"2")
+        assert await db.execute_fetchall("SELECT count(*) FROM tallymq_outbox") == [(1,)]
 
 
 async def test_a_wrong_key_fails_without_waiting_for_the_timeout(users):
