@@ -48,6 +48,14 @@ def spring_path(boot: str) -> str:
     return f"{target}/dependency/*"
 
 
+def driver_path(version: str) -> str:
+    """Return the jar of a version of PostgreSQL's driver."""
+    target = PROGRAMS / "target" / f"postgresql-{version}"
+    options = (f"-Dartifact=org.postgresql:postgresql:{version}", f"-DoutputDirectory={target}")
+    _build(PROGRAMS, target / "done", [], *options, "dependency:copy")
+    return f"{target}/postgresql-{version}.jar"
+
+
 def command(classes: str, main: str) -> list[str]:
     return [program_path("java"), *QUICK_JVM, "-Xmx256m", "-cp", classes, main]
 

@@ -87,7 +87,7 @@ def assert_junit_passes(boot, classes, cluster, server, more_classes=None, filte
 def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path):
     # The tests mostly wait for timers, so two JVMs run side by side. Each drops tables, and so has its own database.
     classes = "Starter Listener Aspect Pools Mistakes Tenant Production"
-    other_classes = "Commit Situations Faults Saga Lifecycle ManagedDatabase"
+    other_classes = "Commit Situations Faults Saga Lifecycle ManagedDatabase OwnRows"
     if boot == java.BOOT_4:
         # These do not depend on the database. Maven has run the first two under Boot 3.
         other_classes += " TestMode Interceptor Sending"
@@ -109,6 +109,19 @@ def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path)
         assert notices
         cursor.execute("SELECT message_id FROM tallymq_inbox WHERE consumer_group = ''")
         assert set(cursor.fetchall()) == (set() if database is Postgres else notices)
+
+
+@pytest.mark.soak
+def test_long_waits_are_named(cluster):
+    with Postgres() as server:
+        assert_junit_passes(java.BOOT_4, "LongWaits", cluster, server)
+
+
+@pytest.mark.soak
+def test_autosave_works_with_a_driver_that_releases_the_librarys_savepoints(cluster):
+    filters = ["--include-methodname=.*joinedStatementsWorkWithTheDriversOptions"]
+    with Postgres() as server:
+        assert_junit_passes(java.BOOT_4, "Pools", cluster, server, java.driver_path("42.7.7"), filters)
 
 
 @pytest.mark.soak

@@ -174,6 +174,8 @@ public final class TallyClient implements Tally, AutoCloseable {
         private boolean circuitBreaker;
         private boolean createTables;
         private boolean failFast = true;
+        private boolean databaseKeepalive = true;
+        private Duration databaseTcpTimeout = Duration.ZERO;
         private JsonWriter json = payload -> {
             throw new IOException("give the builder a JSON writer, or publish a String or a byte[]");
         };
@@ -252,9 +254,28 @@ public final class TallyClient implements Tally, AutoCloseable {
             return this;
         }
 
-        /** Sets whether the start waits for the broker and reports its errors, as it does by default. */
+        /** Sets whether the start waits for the broker and fails on its errors or a read-only database, as by default. */
         public Builder failFast(boolean failFast) {
             this.failFast = failFast;
+            return this;
+        }
+
+        /**
+         * Sets whether PostgreSQL probes the idle connection of a handler's transaction, as it does by default. If this
+         * machine is lost, the server then frees the transaction's locks after 30 seconds.
+         */
+        public Builder databaseKeepalive(boolean databaseKeepalive) {
+            this.databaseKeepalive = databaseKeepalive;
+            return this;
+        }
+
+        /**
+         * Sets PostgreSQL's {@code tcp_user_timeout} for a handler's transaction, which also covers a reply that is in
+         * flight when this machine is lost. It ends a live handler too, if that pauses for so long in the middle of a
+         * large result. The default is zero, which leaves the server's setting.
+         */
+        public Builder databaseTcpTimeout(Duration databaseTcpTimeout) {
+            this.databaseTcpTimeout = databaseTcpTimeout;
             return this;
         }
 
@@ -278,7 +299,8 @@ public final class TallyClient implements Tally, AutoCloseable {
                     relay,
                     checkAfter,
                     keepInbox,
-                    shutdownTimeout);
+                    shutdownTimeout,
+                    new Settings.Keepalive(databaseKeepalive, databaseTcpTimeout));
             return new TallyClient(settings, pool, json);
         }
     }

@@ -40,15 +40,17 @@ public final class Engine implements Publisher, AutoCloseable {
     private final Receiver receiver;
     private final ExecutorService lateStart = Threads.daemons("start", 1);
     private volatile boolean acceptsMessages = true;
+    /** What is left of the shutdown timeout. Spring stops the listeners well before it closes the client. */
+    private Duration shutdownLeft;
 
     /** Verifies the database and the broker, and starts to answer checks. */
     public static Engine start(Settings settings, DataSource pool) {
-        var database = new Database(pool);
+        var database = new Database(pool, settings.startup().failFast());
         if (settings.startup().createTables()) {
-            database.update(sql -> new Schema(sql).create());
+            database.verifyAtStart(sql -> new Schema(sql).create());
         }
         if (settings.relay()) {
-            database.update(sql -> new RelayTable(sql).require());
+            database.verifyAtStart(sql -> new RelayTable(sql).require());
         }
         return connect(settings, database);
     }
@@ -71,6 +73,7 @@ public final class Engine implements Publisher, AutoCloseable {
     private Engine(Settings settings, @Nullable Database database, Broker broker) {
         this.settings = settings;
         this.broker = broker;
+        this.shutdownLeft = settings.shutdownTimeout();
         if (settings.startup().failFast()) {
             declareTopics();
         }
@@ -110,10 +113,13 @@ public final class Engine implements Publisher, AutoCloseable {
             throw new TallyException("The client is closed.");
         }
         receiver.listen(listener);
+        shutdownLeft = settings.shutdownTimeout();
     }
 
-    public void stopListeners() {
-        receiver.stop();
+    public synchronized void stopListeners() {
+        Deadline deadline = Deadline.after(shutdownLeft);
+        receiver.stop(deadline);
+        shutdownLeft = Duration.ofMillis(deadline.leftMs());
     }
 
     public Health health() {
@@ -127,10 +133,10 @@ public final class Engine implements Publisher, AutoCloseable {
         }
         // An interrupt is often the reason for closing, and must not discard the last decisions.
         boolean wasInterrupted = Thread.interrupted();
-        Deadline deadline = Deadline.after(settings.shutdownTimeout());
+        Deadline deadline = Deadline.after(shutdownLeft);
         lateStart.shutdownNow();
         probe.stop();
-        receiver.stop(); // The last handlers may still publish.
+        receiver.stop(deadline); // The last handlers may still publish.
         acceptsMessages = false;
         if (sender != null) {
             sender.close(deadline);

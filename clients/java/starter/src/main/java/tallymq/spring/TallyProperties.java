@@ -25,7 +25,7 @@ import tallymq.internal.common.Settings;
  * @param mode How messages are sent.
  * @param topics Topics to create if they are missing.
  * @param createTables Whether to create missing tables at the start.
- * @param failFast Whether the start waits for the broker, and fails on its errors.
+ * @param failFast Whether the start waits for the broker, and fails on its errors or on a read-only database.
  * @param startHandlers When the listeners start: with the context (early), once the application accepts traffic
  *     (when-ready), or never.
  * @param transactionManager Bean name of the transaction manager, if there are several.
@@ -34,6 +34,10 @@ import tallymq.internal.common.Settings;
  *     others fail at once.
  * @param checkAfter Time from a publish to the broker's first check.
  * @param shutdownTimeout How long a shutdown waits for running listeners, and for committed messages to be sent.
+ * @param databaseKeepalive Whether PostgreSQL probes the idle connection of a listener's transaction, and so frees its
+ *     locks if this machine is lost.
+ * @param databaseTcpTimeout PostgreSQL's tcp_user_timeout for a listener's transaction, which also covers a reply in
+ *     flight. 0 keeps the server's value.
  * @param keepInbox Age at which inbox rows are pruned. By default they are kept for ever.
  */
 @ConfigurationProperties(prefix = "tallymq", ignoreUnknownFields = false)
@@ -54,6 +58,8 @@ record TallyProperties(
         boolean circuitBreaker,
         @DefaultValue("6s") Duration checkAfter,
         @DefaultValue("20s") Duration shutdownTimeout,
+        @DefaultValue("true") boolean databaseKeepalive,
+        @DefaultValue("0") Duration databaseTcpTimeout,
         @Nullable Duration keepInbox,
         @DefaultValue ListenerDefaults listener) {
 
@@ -118,7 +124,9 @@ record TallyProperties(
                         new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention()))
                 .toList();
         var startup = new Settings.Startup(createTables, declared, failFast);
-        return new Settings(name, cluster, startup, mode == Mode.RELAY, checkAfter, keepInbox, shutdownTimeout);
+        var keepalive = new Settings.Keepalive(databaseKeepalive, databaseTcpTimeout);
+        return new Settings(
+                name, cluster, startup, mode == Mode.RELAY, checkAfter, keepInbox, shutdownTimeout, keepalive);
     }
 
     /** Leaves out the token. */

@@ -5,6 +5,8 @@ import java.lang.System.Logger.Level;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.TimeUnit;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
@@ -34,6 +36,8 @@ import tallymq.spring.TallyProperties.StartHandlers;
 final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     private static final String WAITING = "With tallymq.start-handlers=when-ready, the listeners wait for the "
             + "readiness state ACCEPTING_TRAFFIC, which Spring Boot reports once all runners have returned.";
+    /** Longer than the runners of an ordinary start take. */
+    private static final long WAITING_WARNING_S = 30;
 
     private final TallyProperties properties;
     private final ConfigurableApplicationContext context;
@@ -122,9 +126,22 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
             waiting = findListeners();
             if (isApplicationReady || properties.startHandlers() == StartHandlers.EARLY) {
                 startListeners();
+            } else {
+                warnIfStillWaiting(waiting);
             }
         }
         running = true;
+    }
+
+    /** A runner that never returns would otherwise leave no trace in the log. */
+    private void warnIfStillWaiting(List<Listener> listeners) {
+        CompletableFuture.delayedExecutor(WAITING_WARNING_S, TimeUnit.SECONDS).execute(() -> {
+            if (!listeners.isEmpty() && listeners.equals(waiting)) {
+                String text = "No listener has started after %d s. %s If a runner never returns, move its work to a "
+                        + "thread of its own, or set tallymq.start-handlers=early.";
+                Problems.LOG.log(Level.WARNING, text.formatted(WAITING_WARNING_S, WAITING));
+            }
+        });
     }
 
     private synchronized void onReady() {

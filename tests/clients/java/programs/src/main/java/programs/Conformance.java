@@ -54,6 +54,7 @@ public final class Conformance {
     private Transactor transactor;
     private Telemetry telemetry;
     private boolean hasTimeLimit;
+    private boolean closesPool;
 
     /** A hanging script stands for a call that ignores interrupts. */
     record Script(String id, Thread thread, boolean hangs, BlockingQueue<Command> commands) {
@@ -126,6 +127,7 @@ public final class Conformance {
     private void start(Start settings) {
         telemetry = new Telemetry();
         hasTimeLimit = settings.handlerTimeoutMs() != null;
+        closesPool = settings.database() != null && settings.shutdownTimeoutMs() == null;
         pool = settings.database() == null ? null : Services.pool(settings.database().url(), settings.poolSize());
         if (pool != null) {
             pool.setConnectionTimeout(10_000); // HikariCP would hide a refused login for 30 s.
@@ -140,6 +142,11 @@ public final class Conformance {
             tally = bean; // A listener may run before the start has returned.
             handle(source == null ? null : DataSourceUtils.getConnection(source), fields, delivery);
         });
+        if (pool != null && !closesPool) {
+            // Spring would close the pool with the context, and HikariCP waits for a silent database.
+            context.removeBeanDefinition("dataSource");
+            context.getBeanFactory().registerSingleton("dataSource", source);
+        }
         context.registerBean(ObservationRegistry.class, () -> telemetry.registry);
         context.register(SpringTransactor.class);
         if (settings.resourceMs() == null) {
@@ -181,7 +188,7 @@ public final class Conformance {
         } catch (Exception error) {
             throw new IllegalStateException(error);
         }
-        if (pool != null) {
+        if (closesPool) {
             pool.close();
         }
         emit(Map.of("event", "stopped"));

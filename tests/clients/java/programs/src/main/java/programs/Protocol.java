@@ -53,6 +53,9 @@ final class Protocol {
             String payload,
             boolean keyRuns,
             Long resourceMs,
+            Boolean databaseKeepalive,
+            Long databaseTcpTimeoutMs,
+            Long shutdownTimeoutMs,
             List<String> sagaTopics) {
         Start {
             sagaTopics = sagaTopics == null ? List.of() : sagaTopics;

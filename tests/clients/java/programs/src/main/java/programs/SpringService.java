@@ -178,6 +178,9 @@ final class SpringService {
         all.put("tallymq.circuit-breaker", start.circuitBreaker());
         all.put("tallymq.fail-fast", start.failFast());
         all.put("tallymq.start-handlers", start.resourceMs() == null ? null : "when-ready");
+        all.put("tallymq.database-keepalive", start.databaseKeepalive());
+        all.put("tallymq.database-tcp-timeout", start.databaseTcpTimeoutMs());
+        all.put("tallymq.shutdown-timeout", start.shutdownTimeoutMs());
         all.put("tallymq.listener.lease", start.leaseMs());
         all.put("tallymq.listener.concurrency", start.workers());
         all.put("tallymq.listener.max-attempts", start.maxAttempts());

@@ -59,9 +59,26 @@ class ManagedDatabaseTest {
 
     @AnyPlatform
     @Test
-    void aPoolThatCannotDiscardEndsLivenessUntilAWriteSucceeds() throws Exception {
+    void aPoolThatCannotDiscardStaysLiveOnAReadOnlyPrimary() throws Exception {
         try (var real = Services.pool(App.URL, 1);
                 App app = new App(withoutAbort(real), false).start(App.Collector.class)) {
+            app.db.execute(READ_ONLY_SESSION);
+            app.tally().sendWithoutTransaction(app.message("A"));
+            App.await("the refusal", () -> app.health().contains("Handling"));
+            assertThat(app.health()).doesNotContain("cannot discard");
+            assertThat(app.health("tallymqLiveness")).startsWith("UP");
+        }
+    }
+
+    @Test
+    void aPoolThatCannotDiscardAStandbyEndsLivenessUntilAWriteSucceeds() throws Exception {
+        assumeTrue(App.ON_POSTGRES);
+        try (var real = Services.pool(App.URL, 1);
+                App app = new App(withoutAbort(real), false).start(App.Collector.class)) {
+            // A function that precedes PostgreSQL's own makes this session look like one on a standby.
+            app.db.execute("CREATE SCHEMA " + app.name);
+            app.db.execute("CREATE FUNCTION " + app.name + ".pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT true'");
+            app.db.execute("SET search_path = public, " + app.name + ", pg_catalog");
             app.db.execute(READ_ONLY_SESSION);
             app.tally().sendWithoutTransaction(app.message("A"));
             App.await("the end of liveness", () -> app.health("tallymqLiveness").startsWith("DOWN"));

@@ -204,7 +204,8 @@ class PoolsTest {
     @ParameterizedTest
     @ValueSource(strings = {
         "preferQueryMode=simple",
-        "autosave=always&cleanupSavepoints=true&prepareThreshold=1&defaultRowFetchSize=1"
+        "autosave=always&cleanupSavepoints=true&prepareThreshold=1&defaultRowFetchSize=1",
+        "autosave=always&cleanupSavepoints=true&options=-c%20default_transaction_isolation=serializable"
     })
     void joinedStatementsWorkWithTheDriversOptions(String options) throws Exception {
         assumeTrue(App.ON_POSTGRES);

@@ -8,6 +8,7 @@ import com.google.gson.JsonParser;
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.PersistenceContext;
 import java.security.MessageDigest;
+import java.sql.DriverManager;
 import java.time.Duration;
 import java.util.HexFormat;
 import java.util.List;
@@ -27,6 +28,7 @@ import tallymq.DeclineException;
 import tallymq.Delivery;
 import tallymq.ListenerInterceptor;
 import tallymq.Message;
+import tallymq.PostponeException;
 import tallymq.RejectException;
 import tallymq.Subscription;
 import tallymq.TallyClient;
@@ -37,6 +39,7 @@ class SagaTest {
     private static final String REPLY_TOPIC = "t" + UUID.randomUUID() + ".replies";
     private static final BlockingQueue<Delivery> REPLIES = new LinkedBlockingQueue<>();
     private static final BlockingQueue<String> CALLS = new LinkedBlockingQueue<>();
+    private static final BlockingQueue<PostponeException> BLOCKS = new LinkedBlockingQueue<>();
     private static App app;
 
     private final String sagaKey = UUID.randomUUID().toString().replace("-", "");
@@ -85,6 +88,8 @@ class SagaTest {
                 invocation.proceed();
             } catch (NoFunds refusal) {
                 throw new DeclineException("no funds");
+            } catch (PostponeException blocked) {
+                BLOCKS.add(blocked);
             } catch (Overtaken late) {
                 app.db.update("UPDATE tallymq_turn SET token = token + 1 WHERE consumer_group = ?", app.name);
                 throw new RejectException("too late");
@@ -103,6 +108,21 @@ class SagaTest {
         app.db.execute("DROP TABLE IF EXISTS note");
         app.db.execute("CREATE TABLE note (label VARCHAR(10))");
         CALLS.clear();
+    }
+
+    @Test
+    void aCommandWhoseBarrierIsLockedIsPostponed() throws Exception {
+        try (var lost = DriverManager.getConnection(App.URL);
+                var statement = lost.createStatement()) {
+            lost.setAutoCommit(false);
+            statement.execute("INSERT INTO tallymq_barrier (step_id, consumer_group, topic, state) VALUES ('" + step
+                    + "', '', '', 'done')");
+            app.send(command("action", "do"));
+            assertThat(App.take(BLOCKS)).hasMessageContaining("Another database session");
+            lost.rollback();
+        }
+        assertThat(nextReply()).startsWith("done");
+        assertThat(CALLS).containsExactly("do");
     }
 
     @Test
@@ -236,6 +256,10 @@ class SagaTest {
     /** Sends a command, and returns the outcome and the detail of its reply. */
     private String ask(String phase, String how) throws InterruptedException {
         app.send(command(phase, how));
+        return nextReply();
+    }
+
+    private String nextReply() throws InterruptedException {
         Delivery reply = App.take(REPLIES);
         assertThat(reply.key()).isEqualTo(sagaKey);
         var body = JsonParser.parseString(new String(reply.body(), UTF_8)).getAsJsonObject();

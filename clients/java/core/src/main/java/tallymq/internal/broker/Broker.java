@@ -133,7 +133,7 @@ public final class Broker implements AutoCloseable {
         }
     }
 
-    /** Passes each reply of a stream to the consumer, until the stream ends, fails or is silent for too long. */
+    /** Passes on each reply of a stream, until it ends, fails or is silent for too long, or calls leave its node. */
     public <Q, R> void stream(MethodDescriptor<Q, R> method, Q request, long silenceMsMax, Consumer<R> consumer)
             throws InterruptedException {
         Nodes.Node node = nodes.current();
@@ -143,10 +143,13 @@ public final class Broker implements AutoCloseable {
             R reply;
             while ((reply = stream.read(silenceMsMax, TimeUnit.MILLISECONDS)) != null) {
                 consumer.accept(reply);
+                if (!node.equals(nodes.current())) {
+                    return;
+                }
             }
         } catch (StatusException error) {
             BrokerException failure = nodes.failed(node, error);
-            if (failure.isUnauthenticated()) {
+            if (failure.suggestsAnotherToken()) {
                 reloadToken();
             }
             throw failure;
@@ -298,7 +301,6 @@ public final class Broker implements AutoCloseable {
             }
             // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
             nodes.leave(node);
-            node.channel().enterIdle();
             return BrokerException.tooOldForRetry(node.address(), error);
         }
 
@@ -310,7 +312,7 @@ public final class Broker implements AutoCloseable {
                 }
             } catch (ExecutionException failed) {
                 BrokerException error = translate(node, Objects.requireNonNull(failed.getCause()), retries);
-                if (error.isUnauthenticated() && ++rejections <= TOKEN_CHANGES_MAX) {
+                if (error.suggestsAnotherToken() && ++rejections <= TOKEN_CHANGES_MAX) {
                     timer.execute(() -> repeatWithNewToken(error, retries));
                     return;
                 }

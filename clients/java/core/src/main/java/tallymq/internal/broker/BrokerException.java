@@ -3,6 +3,7 @@ package tallymq.internal.broker;
 import com.google.protobuf.InvalidProtocolBufferException;
 import io.grpc.Metadata;
 import io.grpc.Status;
+import java.time.Instant;
 import java.util.Map;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
@@ -43,6 +44,12 @@ final class BrokerException extends TallyException {
         return new BrokerException(text, cause, info.build());
     }
 
+    static BrokerException expiredCertificate(Instant expiry, Throwable cause) {
+        String text = "UNAUTHENTICATED: The client's certificate expired at " + expiry + ". Renew it.";
+        return new BrokerException(
+                text, cause, ErrorInfo.newBuilder().setReason("UNAUTHENTICATED").build());
+    }
+
     private BrokerException(String text, Throwable cause, ErrorInfo info) {
         super(text, cause);
         code = Status.fromThrowable(cause).getCode();
@@ -64,12 +71,13 @@ final class BrokerException extends TallyException {
         return CONNECTION_FAILURES.contains(code);
     }
 
-    boolean isUnauthenticated() {
-        return code == Status.Code.UNAUTHENTICATED;
+    /** A rotation may also move to another user, and take the grants of the old one away. */
+    boolean suggestsAnotherToken() {
+        return code == Status.Code.UNAUTHENTICATED || code == Status.Code.PERMISSION_DENIED;
     }
 
-    boolean isSilence() {
-        return name.isEmpty() && code == Status.Code.DEADLINE_EXCEEDED;
+    boolean isBrokenConnection() {
+        return name.isEmpty() && suggestsAnotherNode() && code != Status.Code.DEADLINE_EXCEEDED;
     }
 
     long retryAfterMs() {

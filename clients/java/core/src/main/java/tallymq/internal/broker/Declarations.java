@@ -1,5 +1,6 @@
 package tallymq.internal.broker;
 
+import java.util.concurrent.CompletableFuture;
 import tallymq.TallyException;
 import tallymq.internal.common.Listener;
 import tallymq.internal.common.Settings;
@@ -20,7 +21,12 @@ import tallymq.v1.TopicSettings;
 public record Declarations(Broker broker) {
     /** Fails unless the broker answers and accepts the client's credentials. */
     public void verifyAccess() {
-        broker.call(
+        Broker.await(probe());
+    }
+
+    /** Starts a small call that needs no grant, and that a node can only answer if it reaches a leader. */
+    public CompletableFuture<?> probe() {
+        return broker.start(
                 AdminGrpc.getListTopicsMethod(),
                 ListTopicsRequest.newBuilder().setLimit(1).build());
     }

@@ -13,6 +13,16 @@ public record Deadline(long nanos) {
         return Math.max(0, TimeUnit.NANOSECONDS.toMillis(nanos - System.nanoTime()));
     }
 
+    public Deadline plus(Duration duration) {
+        return new Deadline(nanos + duration.toNanos());
+    }
+
+    /** Returns the earlier of this deadline and the end of a wait that begins now. */
+    public Deadline within(Duration wait) {
+        Deadline end = after(wait);
+        return end.nanos - nanos < 0 ? end : this;
+    }
+
     public boolean hasPassed() {
         return leftMs() == 0;
     }

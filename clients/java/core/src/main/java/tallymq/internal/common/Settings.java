@@ -16,7 +16,11 @@ public record Settings(
         boolean relay,
         Duration checkAfter,
         @Nullable Duration keepInbox,
-        Duration shutdownTimeout) {
+        Duration shutdownTimeout,
+        Keepalive keepalive) {
+    /** How long after its timeout a stop may still give messages back and send decisions. */
+    public static final Duration SHUTDOWN_GRACE = Duration.ofSeconds(2);
+
     private static final Duration FOR_EVER = Duration.ofDays(36_500);
 
     public Settings {
@@ -46,6 +50,15 @@ public record Settings(
                 Require.that(
                         token == null || tls != null || LOOPBACK.matcher(node).matches(),
                         "the token would reach " + node + " in plain text, so turn TLS on");
+            }
+        }
+    }
+
+    /** How PostgreSQL notices that a handler's machine is gone. A zero timeout leaves the server's own. */
+    public record Keepalive(boolean isOn, Duration tcpTimeout) {
+        public Keepalive {
+            if (!tcpTimeout.isZero()) {
+                Require.between("database-tcp-timeout", tcpTimeout, Duration.ofSeconds(1), Duration.ofDays(1));
             }
         }
     }

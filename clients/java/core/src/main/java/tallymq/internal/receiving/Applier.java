@@ -18,6 +18,8 @@ import tallymq.internal.common.Threads;
 import tallymq.internal.common.Transaction;
 import tallymq.internal.tables.Database;
 import tallymq.internal.tables.Horizons;
+import tallymq.internal.tables.Keepalives;
+import tallymq.internal.tables.OwnRows;
 import tallymq.internal.tables.Sql;
 import tallymq.internal.tables.SqlErrors;
 
@@ -43,6 +45,7 @@ final class Applier {
     private final Attempts attempts;
     private final Database database;
     private final Inbox inbox;
+    private final BlockedMessages blocked;
     private final Participant participant;
     private final SagaGuard sagaGuard;
     private final Problems problems;
@@ -54,6 +57,7 @@ final class Applier {
             Attempts attempts,
             Database database,
             Inbox inbox,
+            BlockedMessages blocked,
             Participant participant,
             SagaGuard sagaGuard,
             Problems problems) {
@@ -62,6 +66,7 @@ final class Applier {
         this.attempts = attempts;
         this.database = database;
         this.inbox = inbox;
+        this.blocked = blocked;
         this.participant = participant;
         this.sagaGuard = sagaGuard;
         this.problems = problems;
@@ -69,10 +74,14 @@ final class Applier {
 
     Outcome apply(Call call) {
         Outcome outcome = applyOnce(call);
-        for (int retries = 0; retries < CONFLICT_RETRIES_MAX && isConflict(outcome) && !call.hasEnded(); retries++) {
+        for (int retries = 0; retries < CONFLICT_RETRIES_MAX && mayRunAgain(outcome) && !call.hasEnded(); retries++) {
             Threads.sleep(Threads.backoffMs(retries, 250));
             outcome = applyOnce(call);
         }
+        if (outcome instanceof Outcome.Failed failed && failed.error() instanceof BlockedException) {
+            return outcome; // The fencing token would wait for the same row.
+        }
+        blocked.forget(call.message);
         return call.hasEnded() ? outcome : fenceIfFailed(call.message, outcome);
     }
 
@@ -97,7 +106,9 @@ final class Applier {
             inbox.readAhead();
             Participant.Around around = participant.prepare(call);
             listener.transactions()
-                    .run(call.trace, transaction -> run(attempt, transaction, call, around, snapshotExpiry));
+                    .run(
+                            call.trace,
+                            transaction -> runUnlessBlocked(attempt, transaction, call, around, snapshotExpiry));
             if (attempt.isCommitInDoubt() && !inbox.has(message)) {
                 return new Outcome.Failed(new TransactionEndedException(ENDED_UNSEEN));
             }
@@ -115,13 +126,29 @@ final class Applier {
         return call.hasEnded() ? Outcome.timedOut() : judge(attempt, message, failure);
     }
 
-    private void run(
+    private void runUnlessBlocked(
             Attempt attempt, Transaction transaction, Call call, Participant.Around around, Deadline snapshotExpiry)
+            throws Exception {
+        BlockedMessages.Try current = blocked.begin(call.message);
+        try (current) {
+            run(attempt, transaction, call, current, around, snapshotExpiry);
+        } catch (OwnRows.LockedException locked) {
+            throw blocked.noteBlocked(current);
+        }
+    }
+
+    private void run(
+            Attempt attempt,
+            Transaction transaction,
+            Call call,
+            BlockedMessages.Try current,
+            Participant.Around around,
+            Deadline snapshotExpiry)
             throws Exception {
         Received message = call.message;
         attempt.begin(transaction);
         Sql sql = database.in(transaction);
-        Optional<Sql.Step> lateCheck = claim(sql, message, snapshotExpiry);
+        Optional<Sql.Step> lateCheck = claim(sql, current, message, snapshotExpiry);
         if (lateCheck.isEmpty()) {
             return; // A duplicate.
         }
@@ -143,7 +170,10 @@ final class Applier {
         });
         limitTime(attempt, transaction, call);
         try {
-            around.run(transaction, delivery -> listener.handler().handle(connection.view, delivery));
+            around.run(transaction, current, delivery -> {
+                current.close();
+                listener.handler().handle(connection.view, delivery);
+            });
         } catch (Exception error) {
             // Some pools close a connection after a query's timeout, which is no outage.
             boolean isTimeout =
@@ -155,14 +185,15 @@ final class Applier {
     }
 
     /** The claim is the transaction's first write, so no choice of the handler can have made it read-only. */
-    private Optional<Sql.Step> claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
-        try {
-            Optional<Sql.Step> lateCheck = inbox.claim(sql, message, snapshotExpiry);
+    private Optional<Sql.Step> claim(Sql sql, BlockedMessages.Try current, Received message, Deadline snapshotExpiry)
+            throws SQLException {
+        try (OwnRows own = database.ownRows(sql, current.wait, current.isWary)) {
+            Optional<Sql.Step> lateCheck = inbox.claim(sql, own, message, snapshotExpiry);
             database.pool().noteWritable();
             return lateCheck;
         } catch (SQLException error) {
             if (SqlErrors.isReadOnly(error)) {
-                database.pool().discard(sql.connection());
+                database.discard(sql.connection());
             }
             throw error;
         }
@@ -202,6 +233,9 @@ final class Applier {
     private Outcome judge(Attempt attempt, Received message, Throwable error) {
         if (attempt.abortReason() == Attempt.Abort.SHUTDOWN) {
             return new Outcome.Outage(error);
+        }
+        if (error instanceof BlockedException) {
+            return new Outcome.Failed(error);
         }
         if (attempt.stage == Attempt.Stage.CLAIMING) {
             return Outcome.isVerdict(error) ? new Outcome.Failed(error) : new Outcome.Outage(error);
@@ -254,10 +288,11 @@ final class Applier {
         }
     }
 
-    private static boolean isConflict(Outcome outcome) {
+    private static boolean mayRunAgain(Outcome outcome) {
         if (outcome instanceof Outcome.Failed failed) {
             return SqlErrors.isConflict(failed.error()) && !Outcome.isVerdict(failed.error());
         }
-        return outcome instanceof Outcome.Outage outage && SqlErrors.isConflict(outage.error());
+        return outcome instanceof Outcome.Outage outage
+                && (SqlErrors.isConflict(outage.error()) || outage.error() instanceof Keepalives.RefusedException);
     }
 }

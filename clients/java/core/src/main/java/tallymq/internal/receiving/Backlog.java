@@ -12,6 +12,7 @@ import java.util.Optional;
 import java.util.Queue;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.IntSupplier;
+import org.jspecify.annotations.Nullable;
 import tallymq.internal.common.Deadline;
 
 /** The messages that a listener has fetched and not finished. Only fast handlers get messages ahead, or long runs. */
@@ -26,6 +27,7 @@ final class Backlog {
     private static final Duration RECENT = Duration.ofMillis(250);
 
     private static final double NEWEST_WEIGHT = 0.25;
+    private static final Duration OUTAGE_PAUSE = Duration.ofSeconds(1);
 
     /** How many handlers may run now. */
     private final IntSupplier workers;
@@ -45,6 +47,9 @@ final class Backlog {
     private int runLengthLimit = RUN_LENGTH_MAX;
 
     private Deadline pausedUntil = Deadline.after(Duration.ZERO);
+    /** From then on, each pause is followed by a single message. It is null unless the database is read-only. */
+    private @Nullable Deadline probingFrom;
+
     private boolean closed;
 
     /** How many messages to fetch, in all and of one key. */
@@ -59,7 +64,11 @@ final class Backlog {
         while (true) {
             Room room = room();
             if (room.count() > 0 && pausedUntil.hasPassed()) {
-                return room;
+                if (probingFrom == null || !probingFrom.hasPassed()) {
+                    return room;
+                }
+                pause();
+                return new Room(1, 1);
             }
             wait(100);
         }
@@ -144,8 +153,19 @@ final class Backlog {
         return List.copyOf(running.values());
     }
 
-    synchronized void pause(Duration duration) {
-        pausedUntil = Deadline.after(duration);
+    synchronized void pause() {
+        pausedUntil = Deadline.after(OUTAGE_PAUSE);
+    }
+
+    /** Unless {@link #stopProbing} comes first, limits the fetching to one message in each pause from this time on. */
+    synchronized void probeFrom(Deadline from) {
+        if (probingFrom == null) {
+            probingFrom = from;
+        }
+    }
+
+    synchronized void stopProbing() {
+        probingFrom = null;
     }
 
     synchronized void close() {

@@ -3,13 +3,11 @@ package tallymq.internal.receiving;
 import java.lang.System.Logger.Level;
 import java.sql.SQLException;
 import java.time.Duration;
-import java.util.HexFormat;
+import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
-import java.util.concurrent.ThreadLocalRandom;
-import java.util.concurrent.atomic.AtomicLong;
 import tallymq.RejectException;
 import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Listener;
@@ -18,7 +16,10 @@ import tallymq.internal.tables.Command;
 import tallymq.internal.tables.Database;
 import tallymq.internal.tables.Horizons;
 import tallymq.internal.tables.InboxRows;
+import tallymq.internal.tables.Keepalives;
+import tallymq.internal.tables.KeyLockCleaner;
 import tallymq.internal.tables.KeyLocks;
+import tallymq.internal.tables.OwnRows;
 import tallymq.internal.tables.Schema;
 import tallymq.internal.tables.Sql;
 import tallymq.v1.ReceivedMessage;
@@ -40,31 +41,29 @@ final class Inbox {
     private final boolean mayBeRouted;
 
     private final long timeoutMs;
-    /** Cleaning a page of key locks for each page's worth that is taken bounds their table. */
-    private final AtomicLong keysLocked = new AtomicLong(Sql.IDS_MAX);
+    private final Keepalives keepalives;
+    private final KeyLockCleaner cleaner;
 
-    private String cleanedUntil =
-            HexFormat.of().toHexDigits(ThreadLocalRandom.current().nextLong());
     private volatile Cached horizons = new Cached(Map.of(), Deadline.after(Duration.ZERO));
     /** Whether a handler on MySQL has selected another database, as for a tenant. */
     private volatile boolean hasSwitched;
 
     private record Cached(Map<Long, Long> byQueue, Deadline expiry) {}
 
-    Inbox(Database database, Listener listener) {
+    Inbox(Database database, Keepalives keepalives, Listener listener) {
         this.database = database;
         this.group = listener.options().group();
         this.topic = listener.options().topic();
         this.mayBeRouted = !listener.interceptors().isEmpty();
         this.timeoutMs = listener.options().timeout().toMillis();
+        this.keepalives = keepalives;
+        this.cleaner = new KeyLockCleaner(database, group, topic);
     }
 
-    void requireTables() {
-        database.update(sql -> {
-            new Schema(sql).require("tallymq_inbox", "tallymq_turn");
-            new Horizons(sql, group, topic).read();
-            sql.mark(); // If a filter of the pool refuses savepoints, the start fails, not each message.
-        });
+    void requireTables(Sql sql) throws SQLException {
+        new Schema(sql).require("tallymq_inbox", "tallymq_turn");
+        new Horizons(sql, group, topic).read();
+        sql.mark(); // If a filter of the pool refuses savepoints, the start fails, not each message.
     }
 
     /**
@@ -85,14 +84,17 @@ final class Inbox {
      *
      * @param snapshotExpiry when horizons that this transaction reads are too old for other transactions
      * @return the rest of the claim, to run before COMMIT, or nothing for a duplicate
+     * @throws OwnRows.LockedException if another session holds one of the rows
      * @throws StaleDeliveryException if the delivery is stale
      * @throws RejectException if the message's row may have been pruned
      */
-    Optional<Sql.Step> claim(Sql sql, Received message, Deadline snapshotExpiry) throws SQLException {
+    Optional<Sql.Step> claim(Sql sql, OwnRows own, Received message, Deadline snapshotExpiry) throws SQLException {
         var rows = new InboxRows(sql, group, topic);
         // The limit follows the last lock, because a wait for another delivery is not the handler's time.
-        List<Command> timeLimit = sql.timeLimit(timeoutMs);
-        if (!rows.claim(message.inboxRows(), message.timeMs(), message.isOrdered() ? List.of() : timeLimit)) {
+        var forHandler = new ArrayList<>(own.ending());
+        forHandler.addAll(sql.timeLimit(timeoutMs));
+        List<Command> afterInserts = message.isOrdered() ? List.of() : forHandler;
+        if (!rows.claim(own, keepalives, message.inboxRows(), message.timeMs(), afterInserts)) {
             long hash = message.derivedHash();
             if (hash != 0 && rows.hasOtherHash(message.raw().getOutboxId(), hash)) {
                 Problems.LOG.log(Level.WARNING, DIFFERS, group, message.id(), topic);
@@ -101,7 +103,7 @@ final class Inbox {
         }
         String claimedIn = "";
         if (message.isOrdered()) {
-            KeyLocks.Locked locked = lockKey(sql, message, timeLimit);
+            KeyLocks.Locked locked = lockKey(sql, own, message, forHandler);
             requireCurrent(message, locked.token());
             claimedIn = locked.database();
         } else if (mayBeRouted && !sql.isPostgres()) {
@@ -154,7 +156,7 @@ final class Inbox {
             return false;
         }
         try {
-            requireTables();
+            database.update(this::requireTables);
             return true;
         } catch (RuntimeException defaultDatabaseIsDown) {
             return false;
@@ -185,20 +187,19 @@ final class Inbox {
     /** Stores a failed attempt's token, so that a paused consumer cannot apply what has become a dead letter. */
     void fence(Received message) {
         if (message.raw().getFencingToken() != 0) {
-            database.update(sql -> lockKey(sql, message, List.of()));
+            database.update(sql -> lockKey(sql, OwnRows.withoutLimit(sql), message, List.of()));
         }
     }
 
     void cleanKeyLocks() {
-        while (keysLocked.get() >= Sql.IDS_MAX) {
-            cleanedUntil = database.query(sql -> new KeyLocks(sql, group, topic).clean(cleanedUntil));
-            keysLocked.addAndGet(-Sql.IDS_MAX);
-        }
+        cleaner.clean();
     }
 
-    private KeyLocks.Locked lockKey(Sql sql, Received message, List<Command> following) throws SQLException {
-        keysLocked.incrementAndGet();
+    private KeyLocks.Locked lockKey(Sql sql, OwnRows own, Received message, List<Command> following)
+            throws SQLException {
+        cleaner.noteToken();
         ReceivedMessage raw = message.raw();
-        return new KeyLocks(sql, group, topic).lock(raw.getKeyHash(), raw.getQueue(), raw.getFencingToken(), following);
+        return new KeyLocks(sql, group, topic)
+                .lock(own, raw.getKeyHash(), raw.getQueue(), raw.getFencingToken(), following);
     }
 }

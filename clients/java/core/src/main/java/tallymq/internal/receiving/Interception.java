@@ -82,10 +82,15 @@ public final class Interception {
         throwUnlessApplied(own);
     }
 
-    /** A rejection may report a partial commit, which a second try would take for a duplicate, and so hide. */
+    /**
+     * A rejection may report a partial commit, which a second try would take for a duplicate, and so hide. A block must
+     * use no attempt, whatever an interceptor makes of it.
+     */
     private static boolean isFinal(Outcome outcome) {
         if (outcome instanceof Outcome.Failed failed) {
-            return failed.error() instanceof RejectException || failed.error() instanceof StaleDeliveryException;
+            return failed.error() instanceof RejectException
+                    || failed.error() instanceof StaleDeliveryException
+                    || failed.error() instanceof BlockedException;
         }
         return outcome instanceof Outcome.Applied;
     }

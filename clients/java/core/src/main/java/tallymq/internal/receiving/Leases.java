@@ -147,8 +147,9 @@ final class Leases {
     private CompletableFuture<?> postponeTogether(List<Postponement> members) {
         List<String> receipts =
                 members.stream().map(each -> each.message().raw().getReceipt()).toList();
-        // Rounded up, so that no message comes early.
-        long delayMs = Math.min(members.get(members.size() - 1).due().leftMs() + 1, DELAY_MS_MAX);
+        // The longest wait, rounded up, so that no message comes early.
+        long leftMs = members.stream().mapToLong(each -> each.due().leftMs()).reduce(0, Math::max);
+        long delayMs = Math.min(leftMs + 1, DELAY_MS_MAX);
         var request = ReleaseLeaseRequest.newBuilder().addAllReceipts(receipts).setDelayMs((int) delayMs);
         return broker.start(BrokerGrpc.getReleaseMethod(), request.build())
                 .whenCompleteAsync(

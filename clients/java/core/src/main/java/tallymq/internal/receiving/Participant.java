@@ -12,27 +12,29 @@ import tallymq.internal.common.Transaction;
 import tallymq.internal.receiving.SagaProtocol.Command;
 import tallymq.internal.tables.Barriers;
 import tallymq.internal.tables.Database;
+import tallymq.internal.tables.OwnRows;
 import tallymq.internal.tables.Sql;
 
 /** Answers a saga's commands. The barrier, the handler's effect, the inbox row and the reply commit together. */
 record Participant(Listener.Options options, Database database, Publisher publisher, TallyClient.JsonWriter json) {
     /** Runs in place of the handler, in its transaction. */
     interface Around {
-        void run(Transaction transaction, TallyClient.PlainHandler handler) throws Exception;
+        void run(Transaction transaction, BlockedMessages.Try current, TallyClient.PlainHandler handler)
+                throws Exception;
     }
 
     /** Precedes a call's transaction. Any message but a participant's command goes straight to the handler. */
     Around prepare(Call call) {
         if (!options.isSagaParticipant() || !SagaProtocol.isCommand(call.message, options.group())) {
-            return (transaction, handler) -> handler.handle(call.message);
+            return (transaction, current, handler) -> handler.handle(call.message);
         }
         Command command = SagaProtocol.parse(call.message);
         // On MySQL a plain read would take the handler's snapshot, and a locking read would lock the gap into which
         // new steps are inserted. So the handler relies on this early read, and the exact check follows it.
         String earlyWatermark =
                 database.isPostgres() ? "" : database.read(sql -> barriers(sql).watermark());
-        return (transaction, handler) -> {
-            Barriers.Row row = move(barriers(database.in(transaction)), command, earlyWatermark, call, handler);
+        return (transaction, current, handler) -> {
+            Barriers.Row row = move(database.in(transaction), current, command, earlyWatermark, call, handler);
             Encoded reply = SagaProtocol.reply(call.message, command, row.state(), row.detail());
             transaction.publishing(() -> publisher.publish(transaction, List.of(reply)));
         };
@@ -40,16 +42,26 @@ record Participant(Listener.Options options, Database database, Publisher publis
 
     /** Moves the step's barrier, calls the handler if that is due, and returns what to reply. */
     private Barriers.Row move(
-            Barriers barriers, Command command, String earlyWatermark, Call call, TallyClient.PlainHandler handler)
+            Sql sql,
+            BlockedMessages.Try current,
+            Command command,
+            String earlyWatermark,
+            Call call,
+            TallyClient.PlainHandler handler)
             throws Exception {
         String state = call.declineReason != null ? "declined" : stateAfter(command.phase());
         boolean isAction = command.phase() == Phase.ACTION;
-        boolean isNew = command.phase() != Phase.CONFIRMATION && barriers.insert(command.step(), state);
-        if (isNew) {
-            requireUnpruned(command, database.isPostgres() ? barriers.watermark() : earlyWatermark);
-        } else if (isAction || !barriers.leaveDone(command.step(), state)) {
-            return barriers.read(command.step())
-                    .orElseThrow(() -> new RejectException("This database has no record of the step's action."));
+        Barriers barriers = barriers(sql);
+        boolean isNew;
+        // A later phase may follow an action whose worker is lost, although its own message is new.
+        try (OwnRows own = database.ownRows(sql, current.wait, current.isWary || !isAction)) {
+            isNew = command.phase() != Phase.CONFIRMATION && barriers.insert(own, command.step(), state);
+            if (isNew) {
+                requireUnpruned(command, database.isPostgres() ? barriers.watermark() : earlyWatermark);
+            } else if (isAction || !barriers.leaveDone(own, command.step(), state)) {
+                return barriers.read(own, command.step())
+                        .orElseThrow(() -> new RejectException("This database has no record of the step's action."));
+            }
         }
         boolean hasOvertakenAction = isNew && !isAction;
         String detail = SagaCall.NO_RESULT;

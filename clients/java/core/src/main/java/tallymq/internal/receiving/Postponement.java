@@ -14,21 +14,24 @@ import tallymq.internal.common.Deadline;
  * @param reported completes once the broker has answered, or the call has failed
  */
 record Postponement(Received message, Duration delay, Deadline due, CompletableFuture<Boolean> reported) {
-    /** A message that shares a call may come later by a hundredth of its delay, and at most by this time. */
+    /** Sharing a call may lengthen a delay by a hundredth, and at most by this time. */
     private static final Duration LATENESS_MAX = Duration.ofSeconds(1);
 
     Postponement(Received message, Duration delay) {
         this(message, delay, Deadline.after(delay), new CompletableFuture<>());
     }
 
-    /** Divides postponements among calls. Each call is sorted, and must use the due time of its last member. */
+    /**
+     * Divides postponements among calls by their delays. Their due times would not do, because a hundredth of a short
+     * delay is less than the time between two handlers.
+     */
     static List<List<Postponement>> calls(List<Postponement> postponements) {
         var sorted = new ArrayList<>(postponements);
-        sorted.sort(Comparator.comparingLong(each -> each.due.nanos()));
+        sorted.sort(Comparator.comparing(Postponement::delay));
         var calls = new ArrayList<List<Postponement>>();
         var call = new ArrayList<Postponement>();
         for (Postponement next : sorted) {
-            if (calls.isEmpty() || !call.stream().allMatch(earlier -> earlier.mayWaitUntil(next.due))) {
+            if (calls.isEmpty() || !call.get(0).mayWaitFor(next.delay)) {
                 call = new ArrayList<>();
                 calls.add(call);
             }
@@ -37,8 +40,8 @@ record Postponement(Received message, Duration delay, Deadline due, CompletableF
         return calls;
     }
 
-    private boolean mayWaitUntil(Deadline later) {
+    private boolean mayWaitFor(Duration longer) {
         Duration latenessMax = Comparators.min(delay.dividedBy(100), LATENESS_MAX);
-        return later.nanos() - due.nanos() <= latenessMax.toNanos();
+        return longer.minus(delay).compareTo(latenessMax) <= 0;
     }
 }

@@ -21,7 +21,9 @@ import tallymq.internal.common.Publisher;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
 import tallymq.internal.common.Upkeep;
+import tallymq.internal.tables.Blockers;
 import tallymq.internal.tables.Database;
+import tallymq.internal.tables.Keepalives;
 import tallymq.internal.tables.Schema;
 
 /** Starts and stops the listeners, and the upkeep of their tables. */
@@ -38,6 +40,8 @@ public final class Receiver {
     private final Gate gate;
     private final SagaGuard sagaGuard;
     private final Map<String, Running> running = new ConcurrentHashMap<>();
+    private final Map<String, BlockedMessages> blockedByListener = new ConcurrentHashMap<>();
+    private final Keepalives keepalives;
     private final int connectionsMax;
     private int connectionsWanted;
     private Upkeep upkeep;
@@ -57,6 +61,7 @@ public final class Receiver {
         this.publisher = publisher;
         this.sagaGuard = sagaGuard;
         this.problems = problems;
+        this.keepalives = new Keepalives(settings.keepalive());
         // One connection stays free, for decisions and for handlers that read through the pool.
         this.connectionsMax = database == null ? 0 : Math.max(1, database.pool().size() - 1);
         this.gate = new Gate(connectionsMax);
@@ -81,18 +86,21 @@ public final class Receiver {
     private void startWithInbox(Listener listener, Listener.InTransaction handling, Attempts attempts) {
         Listener.Options options = listener.options();
         Database database = Objects.requireNonNull(this.database);
-        var inbox = new Inbox(database, listener);
-        inbox.requireTables();
+        var inbox = new Inbox(database, keepalives, listener);
+        database.verifyAtStart(inbox::requireTables);
         if (options.isSagaParticipant()) {
-            database.update(sql -> new Schema(sql).require("tallymq_barrier"));
+            database.verifyAtStart(sql -> new Schema(sql).require("tallymq_barrier"));
         }
         Duration keep = settings.keepInbox();
         Pruner pruner = keep == null ? null : new Pruner(database, broker, options, keep);
         var participant = new Participant(options, database, publisher, handling.json());
-        var applier = new Applier(options, handling, attempts, database, inbox, participant, sagaGuard, problems);
+        var blocked = new BlockedMessages(options, new Blockers(database));
+        var applier =
+                new Applier(options, handling, attempts, database, inbox, blocked, participant, sagaGuard, problems);
         start(listener, applier::apply, inbox::mayBePartialOutage, attempts);
+        blockedByListener.put(options.name(), blocked);
         warnOnceOfSmallPool(options);
-        upkeep.repeat("Deleting the old key locks of " + options.name(), Duration.ofSeconds(10), inbox::cleanKeyLocks);
+        upkeep.repeat("Deleting the old key locks of " + options.name(), Duration.ofSeconds(1), inbox::cleanKeyLocks);
         if (pruner != null) {
             upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
         }
@@ -134,6 +142,8 @@ public final class Receiver {
         }
         boolean isReady = current.isEmpty();
         current.putAll(problems.failingLoops());
+        blockedByListener.forEach((name, blocked) ->
+                blocked.problem().ifPresent(text -> current.put("Locking the rows of " + name, text)));
         Optional<Health.Handler> oldest = running.values().stream()
                 .flatMap(each -> each.workers().oldestHandler().stream())
                 .max(Comparator.comparing(Health.Handler::age));
@@ -141,19 +151,20 @@ public final class Receiver {
     }
 
     /** Stops all listeners. New ones may start afterwards. */
-    public synchronized void stop() {
-        Deadline deadline = Deadline.after(settings.shutdownTimeout());
+    public synchronized void stop(Deadline deadline) {
+        Deadline graceEnd = deadline.plus(Settings.SHUTDOWN_GRACE);
         upkeep.stop();
         List<Workers> workers = running.values().stream().map(Running::workers).toList();
         List<Fetcher> fetchers = running.values().stream().map(Running::fetcher).toList();
         workers.forEach(Workers::stopBeginning);
         fetchers.forEach(Fetcher::stop);
-        Threads.await(() -> fetchers.stream().allMatch(Fetcher::hasStopped), Deadline.after(LAST_CALLS));
+        Threads.await(() -> fetchers.stream().allMatch(Fetcher::hasStopped), graceEnd.within(LAST_CALLS));
         workers.forEach(Workers::releaseWaiting);
         Threads.await(() -> workers.stream().allMatch(Workers::isIdle), deadline);
         workers.forEach(Workers::abort);
-        Threads.await(() -> workers.stream().allMatch(Workers::hasSettled), Deadline.after(LAST_CALLS));
+        Threads.await(() -> workers.stream().allMatch(Workers::hasSettled), graceEnd.within(LAST_CALLS));
         running.clear();
+        blockedByListener.clear();
         connectionsWanted = 0;
         upkeep = new Upkeep("pruning", 1, problems);
     }

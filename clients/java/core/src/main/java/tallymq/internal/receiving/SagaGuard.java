@@ -14,6 +14,7 @@ import tallymq.internal.common.Listener;
 import tallymq.internal.common.Threads;
 import tallymq.internal.receiving.SagaProtocol.Command;
 import tallymq.internal.tables.Barriers;
+import tallymq.internal.tables.OwnRows;
 import tallymq.internal.tables.Sql;
 
 /**
@@ -85,7 +86,8 @@ public final class SagaGuard {
         Set<String> ownStates = command.phase() == Phase.ACTION
                 ? Set.of("done", "declined")
                 : Set.of(Participant.stateAfter(command.phase()));
-        Optional<Barriers.Row> row = new Barriers(sql, options.group(), options.topic()).read(command.step());
+        Optional<Barriers.Row> row =
+                new Barriers(sql, options.group(), options.topic()).read(OwnRows.withoutLimit(sql), command.step());
         if (row.isEmpty() || !ownStates.contains(row.get().state())) {
             throw new TallyException(UNANSWERED.formatted(options.name()));
         }

@@ -22,10 +22,13 @@ import tallymq.internal.common.Listener;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Publisher;
 import tallymq.internal.common.Threads;
+import tallymq.internal.tables.SqlErrors;
 
 /** Handles a listener's messages on its threads, and reports their outcomes. */
 final class Workers {
-    private static final Duration OUTAGE_PAUSE = Duration.ofSeconds(1);
+    /** Each try on a read-only server costs a login. This is long enough to rid a pool of an old primary. */
+    private static final Duration READ_ONLY_PATIENCE = Duration.ofSeconds(15);
+
     private static final Duration SUSPECT_OUTCOME_WAIT = Duration.ofSeconds(5);
 
     private final Listener listener;
@@ -99,6 +102,7 @@ final class Workers {
     void add(List<Received> messages) {
         if (messages.isEmpty() && isIdle()) {
             problems.clear(activity);
+            backlog.stopProbing();
         }
         messages.forEach(leases::hold);
         var byKey = messages.stream()
@@ -236,8 +240,13 @@ final class Workers {
 
     private void report(Run run, Call call, Outcome outcome) {
         Received message = call.message;
+        if (outcome instanceof Outcome.Outage outage && SqlErrors.isReadOnly(outage.error())) {
+            backlog.probeFrom(Deadline.after(READ_ONLY_PATIENCE));
+        } else {
+            backlog.stopProbing();
+        }
         if (outcome instanceof Outcome.Outage outage) {
-            backlog.pause(OUTAGE_PAUSE);
+            backlog.pause();
             endRun(run, () -> leases.release(List.of(message)));
             problems.report(activity, outage.error());
             return;

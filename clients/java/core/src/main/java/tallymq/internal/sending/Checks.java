@@ -1,9 +1,12 @@
 package tallymq.internal.sending;
 
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
+import tallymq.internal.broker.Declarations;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 import tallymq.internal.common.Threads;
@@ -29,6 +32,7 @@ final class Checks {
     private final ExecutorService thread = Threads.daemons("checks", 1);
     private volatile boolean hasPrepared;
     private int failures;
+    private Future<?> probe = CompletableFuture.completedFuture(true);
 
     Checks(Settings settings, Broker broker, Consumer<Half> answer, Problems problems) {
         this.broker = broker;
@@ -79,6 +83,10 @@ final class Checks {
     private void receive(TransactionCheck check) {
         failures = 0;
         problems.clear(ACTIVITY);
+        // A node that has lost its peers gets no checks, but still sends heartbeats. Only a failed call leaves it.
+        if (check.getHeartbeat() && probe.isDone()) {
+            probe = new Declarations(broker).probe();
+        }
         boolean hasNoMarker = check.getDatabase().equals(NO_DATABASE)
                 || check.getMessagesList().stream().anyMatch(message -> message.containsHeaders("tallymq-pg-xact"));
         if (!check.getHeartbeat() && !hasNoMarker) {

@@ -17,6 +17,7 @@ import tallymq.internal.tables.Identity;
 import tallymq.internal.tables.Lineage;
 import tallymq.internal.tables.Schema;
 import tallymq.internal.tables.Sql;
+import tallymq.internal.tables.SqlErrors;
 
 /** The pool's database, in which checks look for markers. It follows restarts and failovers. */
 final class Home {
@@ -32,26 +33,40 @@ final class Home {
     private final Queue<String> former = new ConcurrentLinkedQueue<>();
 
     private volatile Identity identity;
+    /** False after a start on a read-only server. That may be a replica, whose successor we must not claim to be. */
+    private boolean hasBeenPrimary;
+
     private volatile @Nullable Sighting lastSighting;
 
     private record Sighting(Identity identity, Deadline expiry) {}
 
-    Home(Database database, Executor background) {
+    Home(Database database, Executor background, boolean failFast) {
         this.database = database;
         this.background = background;
-        this.identity = database.query(Home::recordServer);
+        try {
+            identity = database.query(Home::recordServer);
+            hasBeenPrimary = true;
+        } catch (TallyException error) {
+            if (failFast || !SqlErrors.isReadOnly(error)) {
+                throw error;
+            }
+            identity = database.queryAtStart(Home::identify);
+        }
     }
 
     /** Records that the pool's server is the primary now, and returns its identity. */
     synchronized Identity heartbeat() {
         Identity found = database.query(Home::recordServer);
-        if (found.name().equals(identity.name()) && !found.id().equals(identity.id())) {
+        if (hasBeenPrimary
+                && found.name().equals(identity.name())
+                && !found.id().equals(identity.id())) {
             former.add(identity.id());
             if (former.size() > FORMER_MAX) {
                 former.remove();
             }
         }
         identity = found;
+        hasBeenPrimary = true;
         return found;
     }
 
@@ -100,9 +115,13 @@ final class Home {
     }
 
     private static Identity recordServer(Sql sql) throws SQLException {
-        new Schema(sql).require("tallymq_txn");
-        Identity found = Identity.read(sql);
+        Identity found = identify(sql);
         new Lineage(sql, found.id()).heartbeat();
         return found;
+    }
+
+    private static Identity identify(Sql sql) throws SQLException {
+        new Schema(sql).require("tallymq_txn");
+        return Identity.read(sql);
     }
 }

@@ -56,7 +56,7 @@ public final class Sender {
         this.relay = settings.relay();
         this.database = database;
         upkeep = new Upkeep("upkeep", 2, problems);
-        home = new Home(database, upkeep.executor());
+        home = new Home(database, upkeep.executor(), settings.startup().failFast());
         layouts = broker.layouts();
         preparer = new Preparer(settings, broker, problems);
         cleaner = new MarkerCleaner(database, broker, settings.service());
@@ -124,10 +124,10 @@ public final class Sender {
         return half.id();
     }
 
-    /** Sends the remaining decisions until the deadline, but for at least a few seconds. Checks decide the rest. */
+    /** Sends the remaining decisions until the deadline, or the grace after it. Checks decide the rest. */
     public void close(Deadline deadline) {
         checks.stop();
-        Deadline soon = Deadline.after(LAST_CALLS);
+        Deadline soon = deadline.plus(Settings.SHUTDOWN_GRACE).within(LAST_CALLS);
         Threads.await(() -> open.isEmpty() && ended.isIdle() && checked.isIdle() && preparer.isIdle(), soon);
         if (!Threads.await(ended::isIdle, deadline) || !open.isEmpty()) {
             Problems.LOG.log(

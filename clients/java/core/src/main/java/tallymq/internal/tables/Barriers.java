@@ -16,25 +16,32 @@ public record Barriers(Sql sql, String group, String topic) {
     public record Row(String state, String detail) {}
 
     /** Returns false if the step has a barrier. A concurrent command of the step waits here. */
-    public boolean insert(String step, String state) throws SQLException {
+    public boolean insert(OwnRows own, String step, String state) throws SQLException {
         String into = "tallymq_barrier (step_id, consumer_group, topic, state) VALUES (?, ?, ?, ?)";
-        return sql.insertOrIgnore(into, step, group, topic, state) == 1;
+        return own.runAlone(List.of(sql.insertion(into, step, group, topic, state)))
+                        .get(0)
+                        .changed()
+                == 1;
     }
 
     /** Returns false unless the step was done. */
-    public boolean leaveDone(String step, String state) throws SQLException {
-        return sql.update("UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = 'done'", state, step)
-                == 1;
+    public boolean leaveDone(OwnRows own, String step, String state) throws SQLException {
+        String update = "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = 'done'";
+        return own.runAlone(List.of(Command.update(update, state, step))).get(0).changed() == 1;
     }
 
     public void setDetail(String step, String detail) throws SQLException {
         sql.update("UPDATE tallymq_barrier SET detail = ? WHERE step_id = ?", detail, step);
     }
 
-    public Optional<Row> read(String step) throws SQLException {
+    public Optional<Row> read(OwnRows own, String step) throws SQLException {
         String query = "SELECT state, COALESCE(detail, 'null') FROM tallymq_barrier WHERE step_id = ?";
         // Without a lock, MySQL may read an older snapshot.
-        List<Sql.Row> rows = sql.rows(sql.isPostgres() ? query : query + " FOR UPDATE", step);
+        List<Sql.Row> rows = sql.isPostgres()
+                ? sql.rows(query, step)
+                : own.runAlone(List.of(Command.query(query + " FOR UPDATE", step)))
+                        .get(0)
+                        .rows();
         if (rows.isEmpty()) {
             new Schema(sql).requireUnfiltered("tallymq_barrier");
         }

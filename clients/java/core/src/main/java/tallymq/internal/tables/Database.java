@@ -19,6 +19,8 @@ public final class Database {
     private final Pool pool;
     private final boolean isPostgres;
     private final boolean mayMerge;
+    private final boolean limitsSingleStatements;
+    private final boolean failFast;
 
     public interface Query<T> {
         T run(Sql sql) throws SQLException;
@@ -28,7 +30,8 @@ public final class Database {
         void run(Sql sql) throws SQLException;
     }
 
-    public Database(DataSource source) {
+    public Database(DataSource source, boolean failFast) {
+        this.failFast = failFast;
         this.source = source;
         this.pool = new Pool(source);
         try (var untraced = new Untraced();
@@ -41,6 +44,7 @@ public final class Database {
             }
             // Druid's wall filter would record the probe as a violation.
             mayMerge = !pool.isDruid() && acceptsMerged(new Sql(connection, isPostgres, /* mayMerge= */ true));
+            limitsSingleStatements = !isPostgres && mayMerge && runsMariaDbComments(connection);
         } catch (SQLException error) {
             throw SqlErrors.explain(error);
         }
@@ -56,6 +60,16 @@ public final class Database {
                 sql.execute(START_READ_WRITE);
             }
             return true;
+        } catch (SQLException | RuntimeException refused) {
+            return SqlErrors.isReadOnly(refused); // That is the server's answer, so the statement has passed.
+        }
+    }
+
+    /** MySQL ignores such a comment, and a proxy may strip or refuse it. */
+    private static boolean runsMariaDbComments(Connection connection) {
+        try {
+            var sql = new Sql(connection, /* isPostgres= */ false, /* mayMerge= */ true);
+            return sql.row("SELECT 0 /*M! + 1 */").number(0) == 1;
         } catch (SQLException | RuntimeException refused) {
             return false;
         }
@@ -73,12 +87,59 @@ public final class Database {
         return new Sql(transaction.connection(), isPostgres, mayMerge);
     }
 
+    /**
+     * Returns the limit for the waits of a handler's transaction.
+     *
+     * @param isWary whether to set a limit even if that costs round trips. Otherwise MySQL's own ends a wait.
+     */
+    public OwnRows ownRows(Sql sql, OwnRows.Wait wait, boolean isWary) {
+        OwnRows.Method method = isWary ? OwnRows.Method.SESSION : OwnRows.Method.NONE;
+        if (isPostgres) {
+            method = OwnRows.Method.LOCAL;
+        } else if (limitsSingleStatements) {
+            method = OwnRows.Method.PREFIX;
+        }
+        return new OwnRows(sql, method, wait);
+    }
+
     /** Like {@link #query}, without a result. */
     public void update(Update update) {
         query(sql -> {
             update.run(sql);
             return true;
         });
+    }
+
+    /** Like {@link #queryAtStart}, without a result. */
+    public void verifyAtStart(Update verification) {
+        queryAtStart(sql -> {
+            verification.run(sql);
+            return true;
+        });
+    }
+
+    /** Like {@link #query}, but unless the start fails fast, a read-only server will do if nothing is written. */
+    public <T> T queryAtStart(Query<T> query) {
+        try {
+            return query(query);
+        } catch (TallyException error) {
+            if (failFast || !SqlErrors.isReadOnly(error)) {
+                throw error;
+            }
+        }
+        try (var untraced = new Untraced();
+                Connection connection = source.getConnection();
+                Restore networkTimeout = limitSilence(connection);
+                var rolledBack = new TransactionScope(connection)) {
+            return query.run(new Sql(connection, isPostgres, mayMerge));
+        } catch (SQLException error) {
+            throw SqlErrors.explain(error);
+        }
+    }
+
+    /** Takes a connection that has refused a write out of the pool. The caller must still close it. */
+    public void discard(Connection connection) {
+        pool.discard(connection, () -> new Sql(connection, isPostgres, mayMerge).isStandby());
     }
 
     /** Commits a transaction at READ COMMITTED that waits at most a second for a lock. It fails on a replica. */
@@ -100,7 +161,7 @@ public final class Database {
                 return result;
             } catch (SQLException | RuntimeException error) {
                 if (SqlErrors.isReadOnly(error)) {
-                    pool.discard(connection);
+                    discard(connection);
                 }
                 throw error;
             }

@@ -33,25 +33,27 @@ public record InboxRows(Sql sql, String group, String topic) {
      *
      * @param following runs right after the inserts
      */
-    public boolean claim(SortedMap<String, Place> rows, long timeMs, List<Command> following) throws SQLException {
+    public boolean claim(
+            OwnRows own, Keepalives keepalives, SortedMap<String, Place> rows, long timeMs, List<Command> following)
+            throws SQLException {
         var commands = new ArrayList<Command>();
         rows.forEach((id, place) -> commands.add(insertion(id, place, timeMs)));
         commands.addAll(following);
-        List<Sql.Result> inserts = sql.markAndRun(commands).subList(0, rows.size());
+        List<Sql.Result> inserts = own.begin(commands, keepalives).subList(0, rows.size());
         int inserted = inserts.stream().mapToInt(Sql.Result::changed).sum();
         if (inserted == rows.size()) {
             return true;
         }
         // Pruning goes by a row's time. If an earlier copy's row went first, a replay of this copy would be applied.
         String renewal = "UPDATE tallymq_inbox SET created_ms = ? WHERE created_ms < ? AND " + byKey();
-        for (String id : rows.keySet()) {
-            sql.update(renewal, timeMs, timeMs, group, id);
-        }
+        own.runAlone(rows.keySet().stream()
+                .map(id -> Command.update(renewal, timeMs, timeMs, group, id))
+                .toList());
         // A throwaway write makes COMMIT wait until the replica has the row that we saw. Otherwise a failover could
         // lose that row and its effect after we have acknowledged the message.
         String unused = Sql.randomId();
         var nowhere = new Place(0, 0);
-        sql.replicateReads(() -> insert(unused, nowhere, timeMs), () -> delete(List.of(unused), Long.MAX_VALUE));
+        sql.replicateReads(insertion(unused, nowhere, timeMs), () -> delete(List.of(unused), Long.MAX_VALUE));
         return false;
     }
 

@@ -4,6 +4,7 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.OptionalLong;
 import java.util.TreeMap;
 
@@ -23,6 +24,15 @@ public record KeyLocks(Sql sql, String group, String topic) {
      * @param database the database that has the row on MySQL, and an empty string on PostgreSQL
      */
     public record Locked(long token, String database) {}
+
+    /**
+     * What a scan has found.
+     *
+     * @param old the keys that were unused since {@code beforeMs}
+     * @param watermarks their highest token, by queue
+     * @param next where the next page starts, which is empty after the last
+     */
+    record Page(List<String> old, long beforeMs, Map<Long, Long> watermarks, String next) {}
 
     /** Returns a queue's watermark, or 0. It takes no lock, which would make the handlers of the queue wait. */
     public long watermark(String qualifier, long queue) throws SQLException {
@@ -51,10 +61,11 @@ public record KeyLocks(Sql sql, String group, String topic) {
      *
      * @param following runs once the key is locked
      */
-    public Locked lock(String keyHash, long queue, long token, List<Command> following) throws SQLException {
+    public Locked lock(OwnRows own, String keyHash, long queue, long token, List<Command> following)
+            throws SQLException {
         var commands = new ArrayList<>(List.of(raise(keyHash, queue, token), selectHighest(keyHash, queue)));
         commands.addAll(following);
-        List<Sql.Result> results = sql.runAll(commands);
+        List<Sql.Result> results = own.run(commands);
         Sql.Row highest = results.get(1).row();
         if (!sql.isPostgres()) {
             return new Locked(highest.number(0), highest.text(1));
@@ -62,7 +73,8 @@ public record KeyLocks(Sql sql, String group, String topic) {
         Sql.Row raised = results.get(0).row();
         boolean isSerializable = raised.text(1).equals("serializable");
         return new Locked(
-                Math.max(raised.number(0), isSerializable ? watermarkAtSerializable(queue) : highest.number(0)), "");
+                Math.max(raised.number(0), isSerializable ? watermarkAtSerializable(own, queue) : highest.number(0)),
+                "");
     }
 
     /** Queries the key's token. On PostgreSQL it also reads the watermark, but at SERIALIZABLE neither. */
@@ -78,8 +90,8 @@ public record KeyLocks(Sql sql, String group, String topic) {
         return Command.query(query, group, topic, WATERMARK + queue, group, topic, keyHash);
     }
 
-    /** Deletes the unused rows of one page. Returns where the next page starts, which is empty after the last. */
-    public String clean(String after) throws SQLException {
+    /** Finds the unused rows of one page. */
+    Page scan(String after) throws SQLException {
         long beforeMs = sql.clockMs() - KEPT.toMillis();
         String query = "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE " + OWN
                 + " AND turn > ? AND turn < ? ORDER BY turn LIMIT " + Sql.IDS_MAX;
@@ -92,22 +104,28 @@ public record KeyLocks(Sql sql, String group, String topic) {
                 watermarks.merge(row.number(1), row.number(2), Math::max);
             }
         }
-        for (var watermark : watermarks.entrySet()) {
+        String next = page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1).text(0);
+        return new Page(old, beforeMs, watermarks, next);
+    }
+
+    /** Deletes the rows of a page that are still unused. */
+    void delete(Page page) throws SQLException {
+        List<String> old = page.old();
+        for (var watermark : page.watermarks().entrySet()) {
             sql.run(raise(WATERMARK + watermark.getKey(), watermark.getKey(), watermark.getValue()));
         }
         if (!old.isEmpty()) {
             String stillOld = OWN + " AND changed_ms < ? AND turn IN (" + Sql.repeat("?", old.size()) + ")";
-            sql.deleteByKey("tallymq_turn", stillOld, group, topic, beforeMs, old);
+            sql.deleteByKey("tallymq_turn", stillOld, group, topic, page.beforeMs(), old);
         }
-        return page.size() < Sql.IDS_MAX ? "" : page.get(page.size() - 1).text(0);
     }
 
     /** A SELECT's predicate lock would make handlers of unrelated keys abort one another. An upsert takes none. */
-    private long watermarkAtSerializable(long queue) throws SQLException {
-        sql.execute("SAVEPOINT tallymq_watermark");
-        long watermark = sql.run(raise(WATERMARK + queue, queue, 0)).row().number(0);
-        sql.executeTogether("ROLLBACK TO SAVEPOINT tallymq_watermark", "RELEASE SAVEPOINT tallymq_watermark");
-        return watermark;
+    private long watermarkAtSerializable(OwnRows own, long queue) throws SQLException {
+        return own.runAlone(Sql.rolledBack(raise(WATERMARK + queue, queue, 0)))
+                .get(1)
+                .row()
+                .number(0);
     }
 
     /** Stores a token unless the row has a higher one. Only PostgreSQL returns the row's token and the isolation. */

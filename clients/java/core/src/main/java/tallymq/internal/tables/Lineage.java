@@ -59,14 +59,8 @@ public record Lineage(Sql sql, String own) {
         if (sql.isPostgres() || !sql.exists(wasReplaced, serverRow(own))) {
             return false;
         }
-        List<Sql.Row> onMariaDb = sql.rows("SHOW GLOBAL STATUS LIKE 'Slaves_running'");
-        if (!onMariaDb.isEmpty()) {
-            return onMariaDb.get(0).number(1) == 0;
-        }
         try {
-            return !sql.exists("""
-                    SELECT 1 FROM performance_schema.replication_applier_status
-                    WHERE service_state = 'ON' AND LEFT(channel_name, 17) <> 'group_replication'""");
+            return !sql.isReplicating();
         } catch (SQLException error) {
             if (SqlErrors.isForbidden(error)) {
                 return false;

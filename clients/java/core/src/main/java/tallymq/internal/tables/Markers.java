@@ -50,7 +50,7 @@ public record Markers(Sql sql) {
 
     /** Fences the ids that have no marker, and returns for each id whether it has one. Waits for open transactions. */
     public Map<String, Boolean> fence(List<String> ids) throws SQLException {
-        if (insertFences(ids) == 0) {
+        if (sql.run(fences(ids)).changed() == 0) {
             replicateReads();
         }
         String query = "SELECT txn_id, state FROM tallymq_txn WHERE txn_id IN " + sql.ids(ids);
@@ -72,14 +72,14 @@ public record Markers(Sql sql) {
         return sql.column(query, state, after, nowMs - ageMax.toMillis(), nowMs - ageMin.toMillis());
     }
 
-    private int insertFences(List<String> ids) throws SQLException {
+    private Command fences(List<String> ids) {
         // Sorted, so that concurrent inserts of overlapping ids cannot deadlock.
         List<String> sorted = ids.stream().sorted().toList();
-        return sql.insertOrIgnore(INTO + "VALUES " + Sql.repeat("(?, 2, " + sql.clock() + ")", ids.size()), sorted);
+        return sql.insertion(INTO + "VALUES " + Sql.repeat("(?, 2, " + sql.clock() + ")", ids.size()), sorted);
     }
 
     private void replicateReads() throws SQLException {
         List<String> unused = List.of(Sql.randomId());
-        sql.replicateReads(() -> insertFences(unused), () -> delete(FENCE, unused));
+        sql.replicateReads(fences(unused), () -> delete(FENCE, unused));
     }
 }

@@ -4,6 +4,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.Map;
 import java.util.Optional;
+import java.util.function.BooleanSupplier;
 import javax.sql.DataSource;
 import org.jspecify.annotations.Nullable;
 import tallymq.internal.common.Causes;
@@ -21,7 +22,7 @@ public final class Pool {
             "getMaxActive");
     private static final String TOMCAT_CONNECTION = "org.apache.tomcat.jdbc.pool.PooledConnection";
     private static final String CANNOT_DISCARD =
-            "The pool has a connection to a read-only server, and cannot discard it. Restart the process. The cause is ";
+            "The pool has a connection to a read-only standby, and cannot discard it. Restart the process. The cause is ";
 
     private final DataSource source;
     private volatile @Nullable String discardFailure;
@@ -33,13 +34,15 @@ public final class Pool {
     /**
      * Keeps a borrowed connection from being lent again. After a failover it may lead to the old primary for ever,
      * and would pass the pool's own tests. The caller must still close it.
+     *
+     * @param isStandby asked if the pool keeps the connection. A restart would not help on a read-only primary.
      */
-    public void discard(Connection connection) {
+    void discard(Connection connection, BooleanSupplier isStandby) {
         markForTomcat(connection);
         try {
             connection.abort(Runnable::run);
         } catch (SQLException | RuntimeException | AbstractMethodError error) {
-            if (!SqlErrors.isLostConnection(error)) {
+            if (!SqlErrors.isLostConnection(error) && isStandby.getAsBoolean()) {
                 discardFailure = CANNOT_DISCARD + Causes.describe(error);
             }
             return;

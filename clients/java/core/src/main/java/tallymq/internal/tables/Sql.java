@@ -128,6 +128,33 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
         }
     }
 
+    /** Rolls back, and returns whether the server is known to follow another one. */
+    boolean isStandby() {
+        try {
+            if (!connection.getAutoCommit()) {
+                connection.rollback();
+            }
+            if (isPostgres) {
+                return exists("SELECT 1 WHERE pg_is_in_recovery()");
+            }
+            // Aurora's readers share the primary's storage, and so do not replicate.
+            return exists("SELECT 1 FROM DUAL WHERE @@innodb_read_only") || isReplicating();
+        } catch (SQLException unknown) {
+            return false;
+        }
+    }
+
+    /** Returns whether this MySQL or MariaDB server applies another's changes. MySQL needs a grant for that. */
+    boolean isReplicating() throws SQLException {
+        List<Row> onMariaDb = rows("SHOW GLOBAL STATUS LIKE 'Slaves_running'");
+        if (!onMariaDb.isEmpty()) {
+            return onMariaDb.get(0).number(1) > 0;
+        }
+        return exists("""
+                SELECT 1 FROM performance_schema.replication_applier_status
+                WHERE service_state = 'ON' AND LEFT(channel_name, 17) <> 'group_replication'""");
+    }
+
     /** Rolls back, and begins a marked transaction that cannot write. It changes no setting of the session. */
     public void restartReadOnly() throws SQLException {
         connection.rollback();
@@ -331,15 +358,25 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
      * Makes COMMIT wait until a synchronous replica has all that the transaction has read, by a write that is taken
      * back. On MySQL a savepoint would also take the write out of the binary log, so {@code undo} deletes the row.
      */
-    void replicateReads(Step write, Step undo) throws SQLException {
+    void replicateReads(Command write, Step undo) throws SQLException {
         if (isPostgres) {
-            execute("SAVEPOINT tallymq_replicate");
-            write.run();
-            execute("ROLLBACK TO SAVEPOINT tallymq_replicate");
+            runAll(rolledBack(write));
         } else {
-            write.run();
+            run(write);
             undo.run();
         }
+    }
+
+    /**
+     * Returns statements of which the second is this one, and the later ones take it back. Run them together: between
+     * two round trips, the option cleanupSavepoints of an older driver for PostgreSQL releases the savepoint.
+     */
+    static List<Command> rolledBack(Command command) {
+        return List.of(
+                Command.update("SAVEPOINT tallymq_undo"),
+                command,
+                Command.update("ROLLBACK TO SAVEPOINT tallymq_undo"),
+                Command.update("RELEASE SAVEPOINT tallymq_undo"));
     }
 
     static String repeat(String item, int count) {

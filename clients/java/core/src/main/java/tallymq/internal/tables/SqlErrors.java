@@ -32,6 +32,11 @@ public final class SqlErrors {
         return isConflict(error) || has(error, "55P03|1205");
     }
 
+    /** Returns whether a statement has reached a limit of its time, or of its wait for a lock. */
+    static boolean isTimeout(Throwable error) {
+        return has(error, "55P03|57014|1205|1969|3572");
+    }
+
     public static boolean isLostConnection(Throwable error) {
         return has(error, "08...|57P0.|1053|1927");
     }

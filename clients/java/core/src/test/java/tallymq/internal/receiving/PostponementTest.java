@@ -28,6 +28,14 @@ class PostponementTest {
                 .containsExactly(List.of(first, second), List.of(third));
     }
 
+    @Test
+    void equalShortDelaysShareACallAlthoughTheyBeganAtDifferentTimes() {
+        Postponement first = dueAfter(50);
+        var later = new Deadline(Duration.ofMillis(70).toNanos());
+        var second = new Postponement(first.message(), first.delay(), later, new CompletableFuture<>());
+        assertThat(Postponement.calls(List.of(first, second))).hasSize(1);
+    }
+
     private static Postponement dueAfter(long delayMs) {
         var message = new Received(ReceivedMessage.getDefaultInstance());
         Duration delay = Duration.ofMillis(delayMs);
