@@ -278,7 +278,7 @@ class OutcomeBatcher:
         # Dead letters first: a nack takes its key's later messages out of the lease, a dead letter does not.
         for outcome, leased in sorted(nacked.items(), key=lambda item: not item[0].dead_letter):
             await self._calls.nack(self._shard, leased, outcome)
-        for group in by_due_time(postponed):
+        for group in by_due_time(postponed, asyncio.get_running_loop().time()):
             delay_ms = delay_ms_of(group, asyncio.get_running_loop().time())
             await self._calls.postpone(self._shard, [each.leased for each in group], delay_ms)
 

@@ -10,7 +10,7 @@ Delivery = TypeVar("Delivery")
 
 LATE_SHARE_MAX = 0.01
 LATE_S_MAX = 1.0
-"""Sharing a call delays a message by at most that share of its own delay, and at most this long."""
+"""Sharing a call may delay a message by that share of its own delay, but by at most this long."""
 
 
 class Postponement(NamedTuple, Generic[Delivery]):
@@ -21,13 +21,16 @@ class Postponement(NamedTuple, Generic[Delivery]):
     due_time: float
     """In loop time."""
 
-    @property
-    def latest_time(self) -> float:
-        """The latest due time that the message may be given."""
-        return self.due_time + min(LATE_S_MAX, LATE_SHARE_MAX * self.delay_ms / 1000)
+    def latest_time(self, now: float) -> float:
+        """Return the latest due time that the message may be given.
+
+        Like the delay of a nack, its delay may count from the call. So equal delays always share one, however short.
+        """
+        delay_s = self.delay_ms / 1000
+        return max(now + delay_s, self.due_time + min(LATE_S_MAX, LATE_SHARE_MAX * delay_s))
 
 
-def by_due_time(postponements: Iterable[Postponement[Delivery]]) -> list[list[Postponement[Delivery]]]:
+def by_due_time(postponements: Iterable[Postponement[Delivery]], now: float) -> list[list[Postponement[Delivery]]]:
     """Return groups whose messages can all get the due time of their last one. The earliest group comes first."""
     groups: list[list[Postponement[Delivery]]] = []
     latest_time = -math.inf
@@ -36,7 +39,7 @@ def by_due_time(postponements: Iterable[Postponement[Delivery]]) -> list[list[Po
             groups.append([])
             latest_time = math.inf
         groups[-1].append(each)
-        latest_time = min(latest_time, each.latest_time)
+        latest_time = min(latest_time, each.latest_time(now))
     return groups
 
 

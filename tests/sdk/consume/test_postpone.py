@@ -76,8 +76,14 @@ def test_returning_a_verdict_instead_of_raising_it_warns(memory_broker, caplog, 
     ],
 )
 def test_postponements_share_a_call_that_is_never_early_and_hardly_late(delays_ms, calls):
-    groups = by_due_time(Postponement(None, delay_ms, due_time=delay_ms / 1000) for delay_ms in delays_ms)
+    groups = by_due_time((Postponement(None, each, due_time=each / 1000) for each in delays_ms), now=0.0)
     assert [delay_ms_of(group, now=0.0) for group in groups] == calls
+
+
+def test_equal_short_delays_share_a_call_although_their_handlers_ended_one_after_another():
+    ended_times = [0.0, 0.005, 0.01, 0.015]
+    groups = by_due_time((Postponement(None, 50, due_time=each + 0.05) for each in ended_times), now=0.015)
+    assert [len(group) for group in groups] == [4]
 
 
 @pytest.mark.parametrize(("verdict", "report"), [(Postpone, "Postpone"), (RetryLater, "NegativeAcknowledge")])
