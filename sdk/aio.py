@@ -87,6 +87,8 @@ class AsyncTally(Registry):
         circuit_breaker: bool = False,
         fail_fast: bool = True,
         independent_halves: bool = False,
+        database_keepalive: bool = True,
+        database_tcp_timeout_s: float | None = None,
     ) -> None:
         settings = settings_of(
             url,
@@ -113,6 +115,8 @@ class AsyncTally(Registry):
             circuit_breaker=circuit_breaker,
             fail_fast=fail_fast,
             independent_halves=independent_halves,
+            database_keepalive=database_keepalive,
+            database_tcp_timeout_s=database_tcp_timeout_s,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._pid = os.getpid()

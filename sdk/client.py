@@ -97,6 +97,11 @@ class Tally(Registry):
             marker row, which is faster than one broker transaction. The database still decides them all alike, but an
             operator decides each separately. Some transactions keep their one decision, such as those with a topic
             that has a `check` function: see docs/guides/modes.md.
+        database_keepalive: Whether a handler's transaction turns on PostgreSQL's TCP keepalives, so that the server
+            frees its locks 30 s after this machine has gone silent. They never end a live handler.
+        database_tcp_timeout_s: PostgreSQL's `tcp_user_timeout` for a handler's transaction, 1 to 86,400. It also covers
+            a machine that is lost while a reply is on its way, so 30 is advised for production. It ends a live handler
+            that pauses for this long in the middle of a large result. See docs/guides/managed-databases.md.
 
     Raises:
         ConfigurationError: An argument is invalid.
@@ -137,6 +142,8 @@ class Tally(Registry):
         circuit_breaker: bool = False,
         fail_fast: bool = True,
         independent_halves: bool = False,
+        database_keepalive: bool = True,
+        database_tcp_timeout_s: float | None = None,
     ) -> None:
         settings = settings_of(
             url,
@@ -163,6 +170,8 @@ class Tally(Registry):
             circuit_breaker=circuit_breaker,
             fail_fast=fail_fast,
             independent_halves=independent_halves,
+            database_keepalive=database_keepalive,
+            database_tcp_timeout_s=database_tcp_timeout_s,
         )
         super().__init__(settings, checker, inbox, check_by, database)
         self._host = Host(self)

@@ -37,6 +37,8 @@ FALLBACK_AFTER_S = 3.0
 """How long a transaction waits for the broker before it uses the outbox. Short, because the caller is blocked."""
 CHECK_AFTER_MS_MIN, CHECK_AFTER_MS_MAX = 1_000, 86_400_000
 INBOX_KEEP_MS_MIN = 60_000
+TCP_TIMEOUT_S_MIN = 1
+TCP_TIMEOUT_S_MAX = 86_400
 _CLUSTER = re.compile(r"[A-Za-z0-9._-]{0,63}")
 _PADDING = re.compile(r"\A[\s\u200b\ufeff]+|[\s\u200b\ufeff]+\Z")
 
@@ -76,6 +78,9 @@ class Settings:
     fail_fast: bool = True
     independent_halves: bool = False
     """Whether each message of a database transaction is a broker transaction of its own."""
+    database_keepalive: bool = True
+    database_tcp_timeout_ms: int = 0
+    """PostgreSQL's `tcp_user_timeout` for a handler's transaction; 0 leaves it alone."""
 
     def outgoing(self, topic: str, body: Body, options: MessageOptions) -> Outgoing:
         """Validate and encode one message. Raises TypeError, or the error that the broker would return."""
@@ -220,6 +225,15 @@ def _check_after_ms_of(check_after_s: float) -> int:
     return check_after_ms
 
 
+def _tcp_timeout_ms_of(timeout_s: float | None) -> int:
+    if timeout_s is None:
+        return 0
+    check_seconds("database_tcp_timeout_s", timeout_s)
+    if not TCP_TIMEOUT_S_MIN <= timeout_s <= TCP_TIMEOUT_S_MAX:
+        raise ConfigurationError(f"database_tcp_timeout_s is 1 to 86,400, or None for the server's, not {timeout_s}.")
+    return round(timeout_s * 1000)
+
+
 def settings_of(
     url: str,
     *,
@@ -246,6 +260,8 @@ def settings_of(
     circuit_breaker: bool = False,
     fail_fast: bool = True,
     independent_halves: bool = False,
+    database_keepalive: bool = True,
+    database_tcp_timeout_s: float | None = None,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     check_after_ms = _check_after_ms_of(check_after_s)
@@ -288,4 +304,6 @@ def settings_of(
         _flag("circuit_breaker", circuit_breaker),
         _flag("fail_fast", fail_fast),
         _flag("independent_halves", independent_halves),
+        _flag("database_keepalive", database_keepalive),
+        _tcp_timeout_ms_of(database_tcp_timeout_s),
     )

@@ -13,7 +13,8 @@ A message takes this path. Start with `consumer`.
   decides which messages share a transaction, and `interceptor` lets sagas wrap the call. For `receive()`, `puller`
   hands the messages to the program instead. `lazy_results` notices work that a handler has only returned.
 - Failures: `failures` skips the later messages of a failed key, `isolation` runs suspect messages alone, and
-  `inbox_outage` waits out the database. `final_failures` tells the interceptor of a message's last failure.
+  `inbox_outage` waits out the database. `blocked` postpones the messages whose rows another session holds.
+  `final_failures` tells the interceptor of a message's last failure.
 - Outcomes: `leases` sends acknowledgements, nacks, releases and extensions in batches, and `postponements` groups its
   delays.
 - Logs: `conflict_log`, `dead_letter_log` and `lost_leases`.

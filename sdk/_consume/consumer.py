@@ -14,6 +14,7 @@ from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait
 from tallymq._base.settings import SETTLE_S_MIN
 from tallymq._base.tasks import end_tasks
+from tallymq._consume.blocked import BlockedMessages
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
 from tallymq._consume.final_failures import FinalFailures
@@ -60,6 +61,7 @@ class Consumer:
         self._closing = False
         self._slow_warning_time = 0.0
         self._outage = InboxOutage(spec)
+        self._blocked = BlockedMessages(spec)
         self._groups = GroupCommit(spec)
         self._failures = FinalFailures(engine, spec)
         self._busy = 0
@@ -105,7 +107,13 @@ class Consumer:
         problems = tuple(f"{name} {symptom}." for symptom, applies in symptoms.items() if applies)
         since = min(worker.running_since for worker in self._workers)
         oldest = None if since == math.inf else RunningHandler(self._spec.topic, self._spec.group, monotonic() - since)
-        return Health(is_live=not (has_lost_worker or is_tied), problems=problems, oldest_handler=oldest)
+        blocked = self._blocked.problems()
+        return Health(
+            is_live=not (has_lost_worker or is_tied),
+            problems=problems + blocked,
+            oldest_handler=oldest,
+            background_problems=blocked,
+        )
 
     def is_busy(self) -> bool:
         """Return whether another message would have to wait."""
@@ -303,7 +311,8 @@ class Consumer:
             began = monotonic()
             try:
                 messages = await _readable(worker, works) if instead is None else [instead]
-                return await self._outage.handle(worker, messages, any_lost, can_wait)
+                with self._blocked.trying(worker.bound, works):
+                    return await self._outage.handle(worker, messages, any_lost, can_wait)
             finally:
                 self._buffer.prefetch.observe(max(0.0, worker.ended_time - began) / len(works), len(works))
         finally:
@@ -339,7 +348,7 @@ class Consumer:
         deadline = loop.time() + timeout_s
         await self._buffer.stop()
         finished = await self._wait_for_handlers(deadline, timeout_s)
-        await end_tasks(self._tasks)
+        await asyncio.gather(end_tasks(self._tasks), self._blocked.close())
         await self._buffer.close(max(deadline - loop.time(), SETTLE_S_MIN))
         for worker in self._workers:
             await worker.close(wait=finished)

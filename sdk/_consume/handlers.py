@@ -31,8 +31,10 @@ from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.signature import Signature
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
+from tallymq._inbox.bound import LONG, Blocked, Bound
 from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import HandlerTimeout, Inbox, Sender
+from tallymq._inbox.keepalive import Keepalive
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
@@ -93,6 +95,7 @@ class ConsumerSpec:
     sender: Sender | None = None
     """Sends what the handler publishes on its `db`. It is set when the consumer starts."""
     interceptor: Interceptor | None = None
+    keepalive: Keepalive | None = None
     pool_queue: PoolQueue | None = None
     peers: WeakSet[Worker] = field(default_factory=WeakSet, compare=False)
     """The workers of all the client's consumers that have the same `source`."""
@@ -143,6 +146,7 @@ class Worker:
         self._locked = set() if locked is None else locked
         """IDs of messages whose inbox row a timed-out call still locks; shared by the workers of a consumer."""
         self._name = f"tallymq-{spec.topic}-{number}"
+        self.bound = Bound(spec.keepalive)
         self._thread, self._inbox = self._new_resources()
         self._task: time_limit.HandlerTask | None = None
         """Where an async handler with `abandon_after_s` runs, so that the worker can go on without it."""
@@ -169,6 +173,7 @@ class Worker:
             takes_lists=spec.takes_lists,
             read_ahead=None if spec.interceptor is None else spec.interceptor.read_ahead,
             may_be_abandoned=spec.abandon_at_s is not None,
+            bound=self.bound,
         )
 
     @property
@@ -266,6 +271,8 @@ class Worker:
                 if not (is_new := await self._handle(call)):
                     span.set_attribute("messaging.tallymq.outcome", "Duplicate")
                 return is_new
+        except Blocked:
+            raise
         except Exception:
             # Skip this after a timeout, because an abandoned call may still lock the key's row. Skip it for a batch
             # too: its messages are retried one at a time, and their fencing tokens are stored then.
@@ -281,7 +288,7 @@ class Worker:
         the message after that, and the stored token rejects its attempt.
         """
         try:
-            await self._run(lambda inbox, dialect: inbox.key_locks.take(dialect, messages), commit=True)
+            await self._run_bounded(lambda inbox, dialect: inbox.key_locks.take(dialect, messages))
         except Exception as error:  # noqa: BLE001 - the handler's own error matters more
             log.info("Could not store the fencing token of a failed attempt: %s: %s", type(error).__name__, error)
 
@@ -530,9 +537,9 @@ class Worker:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     async def clean(self) -> None:
-        """Delete a page of old key locks if that is due. Raises the driver's error."""
-        if self._inbox is not None and self._inbox.key_locks.cleaning_is_due:
-            await self._run(lambda inbox, dialect: inbox.key_locks.clean(dialect), commit=True)
+        """Delete the old key locks of the pages that are due. Raises Blocked, and the driver's error."""
+        while self._inbox is not None and self._inbox.key_locks.begin_cleaning():
+            await self._run_bounded(lambda inbox, dialect: inbox.key_locks.clean(dialect))
 
     async def probe_inbox(self) -> None:
         """Raise the driver's error if the inbox table is missing."""
@@ -566,6 +573,15 @@ class Worker:
         except BaseException as error:  # noqa: BLE001 - a SystemExit from connect() would stop the loop
             return error
         return None
+
+    async def _run_bounded(self, make: Callable[[Inbox, str], Plain]) -> None:
+        """Commit statements that lock the rows of keys. They are rare, so MySQL's round trips do not matter."""
+
+        def bounded(inbox: Inbox, dialect: str) -> Plain:
+            return self.bound.run(dialect, make(inbox, dialect), is_first=True, is_wary=True)
+
+        self.bound.wait = LONG
+        await self._run(bounded, commit=True)
 
     async def _run(self, make: Callable[[Inbox, str], Plain], *, commit: bool) -> None:
         """Run the statements of `make(inbox, dialect)` in an inbox transaction, on the handler's thread or loop."""

@@ -20,9 +20,11 @@ from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait
 from tallymq._consume.handlers import ConsumerSpec, Worker, describe_error
 from tallymq._db.visibility import Unreadable
+from tallymq._inbox.bound import Blocked
 from tallymq._inbox.horizon import Pruned
 from tallymq._inbox.inbox import ConnectionLost, ReadOnlyConnection, SendFailed
 from tallymq._inbox.key_locks import SplitBatch
+from tallymq._inbox.read_only import REMEMBERED_MAX
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 
@@ -31,6 +33,10 @@ log = logging.getLogger("tallymq")
 PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 30.0
 READ_ONLY_PAUSE_S_MAX = 1.0
 """Each probe rids the pool of only one connection to an old primary, so those probes must stay frequent."""
+DRAINING_PROBES_MAX = REMEMBERED_MAX
+"""So many read-only probes have emptied any pool. The server itself is read-only then, and each probe costs it a login.
+From there on the workers take turns, so that the consumer probes only once in READ_ONLY_PAUSE_S_MAX.
+"""
 RETRIES_BEFORE_ASKING = 2
 """After so many failed probes a consumer asks another for a connection. Until then the other one can use it."""
 WARN_S = 300.0
@@ -79,7 +85,7 @@ class InboxOutage:
         self._spec = spec
         self._waiting: set[Worker] = set()
         """The workers that have no connection."""
-        self._is_blocked = False
+        self._is_cut_off = False
         """Whether no worker has reached the database since the last one lost it."""
         self._pausing = 0
         self._probing: dict[Worker, float] = {}
@@ -90,6 +96,10 @@ class InboxOutage:
         self._is_closing = False
         self._wake = asyncio.Event()
         """Ends the current pauses."""
+        self._read_only_probes = 0
+        """How many probes have found a read-only server since one could write."""
+        self._turn_time = 0.0
+        """The latest time that a worker has been given for such a probe, on the monotonic clock."""
         self._losses: dict[str, int] = {}
         """How many connections broke while each message was being handled, by message id, oldest first."""
 
@@ -110,7 +120,7 @@ class InboxOutage:
         A worker without a connection does not count while the others go on.
         """
         is_probe_slow = any(monotonic() - since > PROBE_S_MAX for since in list(self._probing.values()))
-        return self._is_blocked or self._pausing > 0 or is_probe_slow
+        return self._is_cut_off or self._pausing > 0 or is_probe_slow
 
     def is_suspect(self, message: Message) -> bool:
         """Return whether a message must run alone, because it may be what breaks the connections."""
@@ -125,7 +135,7 @@ class InboxOutage:
             cause = "database"
             try:
                 is_new = await worker.handle(messages, can_wait)
-            except (SplitBatch, StaleAttempt, Pruned):
+            except (SplitBatch, StaleAttempt, Pruned, Blocked):
                 raise
             except (SendFailed, Unreadable, NotReady) as error:
                 cause = "broker" if isinstance(error, SendFailed) else cause
@@ -136,14 +146,14 @@ class InboxOutage:
                     raise RunAlone from error
             except Exception as error:
                 refused += 1
-                self._is_blocked &= not worker.reached_handler
+                self._is_cut_off &= not worker.reached_handler
                 if worker.reached_handler or refused == CLAIM_FAILURES_MAX:
                     raise
                 log.info(
                     "Could not claim %d messages of %s: %s", len(messages), self._spec.topic, describe_error(error)
                 )
             else:
-                self._is_blocked = False
+                self._is_cut_off = False
                 self._forget_losses(messages)
                 return is_new
             self.cause = cause
@@ -191,7 +201,7 @@ class InboxOutage:
             if not self._waiting:
                 self._warn_time = 0.0
             self._waiting.add(worker)
-            self._is_blocked = True
+            self._is_cut_off = True
             self.cause = "database"
             self._warn(_UNREACHABLE, error)
             raise NoConnection
@@ -199,13 +209,13 @@ class InboxOutage:
     async def reconnect(self, worker: Worker, template: Message) -> None:
         """After NoConnection, return once the worker can claim messages like `template`, or the consumer closes."""
         retries = 0
-        pause_s_max = PAUSE_S_MAX
+        is_read_only = False
         while True:
             # Take the event first, because an idle worker answers the request at once.
             wake = self._wake
             if retries > RETRIES_BEFORE_ASKING:
                 await self._ask_for_connection()
-            if await _is_set_within(wake, backoff_s(retries, PAUSE_S_MIN, pause_s_max)):
+            if await _is_set_within(wake, self._pause_before_probe_s(retries, is_read_only=is_read_only)):
                 # A connection has just been closed, but its server may take a moment to notice.
                 retries = -1
             if self._is_closing:
@@ -214,11 +224,24 @@ class InboxOutage:
                 break
             self._warn(_UNREACHABLE, error)
             retries += 1
-            pause_s_max = READ_ONLY_PAUSE_S_MAX if isinstance(error, ReadOnlyConnection) else PAUSE_S_MAX
-        self._is_blocked = False
+            is_read_only = isinstance(error, ReadOnlyConnection)
+            self._read_only_probes += is_read_only
+        if self._read_only_probes >= DRAINING_PROBES_MAX:
+            # The other workers need not wait for their turns.
+            self._end_pauses()
+        self._read_only_probes = 0
+        self._turn_time = 0.0
+        self._is_cut_off = False
         self._waiting.remove(worker)
         if not self._waiting:
             log.info("The inbox of %s, group %s, is reachable again", self._spec.topic, self._spec.group)
+
+    def _pause_before_probe_s(self, retries: int, *, is_read_only: bool) -> float:
+        if not is_read_only or self._read_only_probes < DRAINING_PROBES_MAX:
+            return backoff_s(retries, PAUSE_S_MIN, READ_ONLY_PAUSE_S_MAX if is_read_only else PAUSE_S_MAX)
+        now = monotonic()
+        self._turn_time = max(self._turn_time, now) + READ_ONLY_PAUSE_S_MAX
+        return self._turn_time - now
 
     async def _ask_for_connection(self) -> None:
         """If no worker has a connection, have another consumer close one. It may be keeping all that the role gets."""

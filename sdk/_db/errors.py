@@ -52,6 +52,11 @@ def is_transient(error: BaseException) -> bool:
     return not codes(error).isdisjoint(_CONFLICTS | _TIMEOUTS)
 
 
+def is_timeout(error: BaseException) -> bool:
+    """Tell whether a statement has reached a lock timeout or a statement timeout."""
+    return not codes(error).isdisjoint(_TIMEOUTS)
+
+
 def is_read_only(error: BaseException) -> bool:
     """Tell whether a write was refused because the server, the session or the transaction is read-only."""
     return not codes(error).isdisjoint(_READ_ONLY)

@@ -24,10 +24,12 @@ from tallymq._db.guard.undone import EndedOutOfSight, Undone, ended_out_of_sight
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
+from tallymq._inbox import bound as bounds
 from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
+from tallymq._inbox.keepalive import KeepaliveRefused
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
 from tallymq._inbox.read_only import ClosedConnections, is_on_replica
 from tallymq._inbox.session import Session
@@ -130,7 +132,9 @@ class Inbox:
         takes_lists: bool = False,
         read_ahead: ReadAhead | None = None,
         may_be_abandoned: bool = False,
+        bound: bounds.Bound | None = None,
     ) -> None:
+        self._bound = bound or bounds.Bound()
         self._may_be_abandoned = may_be_abandoned
         self.terminate: Terminate | None = None
         """With `may_be_abandoned`, how another connection can end the transaction of the latest call."""
@@ -307,6 +311,7 @@ class Inbox:
     ) -> Flow[Guard]:
         """Make the calls under a guard. Return the guard, which has stopped."""
         self._has_called = True
+        bounds.current.set(self._bound)
         guard = Guard(adapter, connection, [], self._policy_for(messages))
         try:
             yield from guard.start()
@@ -427,7 +432,13 @@ class Inbox:
                 _log_not_closed(error)
 
     def claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
-        """Insert the inbox rows and lock the keys. Return whether all are new. Raises SplitBatch, StaleAttempt."""
+        """Insert the inbox rows and lock the keys. Return whether all are new.
+
+        Raises Blocked, SplitBatch and StaleAttempt.
+        """
+        return self._bound.run(dialect, self._claims(dialect, messages), is_first=True)
+
+    def _claims(self, dialect: str, messages: Sequence[Message]) -> Generator[steps.Statement, steps.Rows, bool]:
         named = rows_of(messages)
         self._session = Session(dialect, needs_id=self._may_be_abandoned, presumed_database=self._last_database)
         self._claim = InboxClaim(self._group, self._session)
@@ -471,7 +482,7 @@ class Inbox:
         for retry in range(CONFLICT_RETRIES_MAX):
             try:
                 return (yield from self._try_transaction(body, policy))
-            except (_Repeat, NamespaceChanged):
+            except (_Repeat, NamespaceChanged, KeepaliveRefused):
                 continue
             except Exception as error:
                 if not _may_retry(error):

@@ -11,6 +11,15 @@ from tallymq._inbox.watermarks import Watermarks
 from tallymq.exceptions import StaleAttempt
 from tallymq.types import Message
 
+SCANS_PER_TOKEN = 4
+"""How many rows the cleanup scans for each recorded token, while it finds old rows.
+
+Most rows of a page are too young. With one scanned row for each new row, the table would therefore grow for ever. With
+four it levels off at a sixth more than KEPT_MS.
+"""
+OWED_PAGES_MAX = 10
+"""Limits the scans that follow one large batch."""
+
 
 class SplitBatch(Exception):
     """Part of a batch was already handled or is stale, so its messages must be handled singly."""
@@ -23,6 +32,8 @@ class KeyLocks:
         self._group = group
         self._topic = topic
         self._taken = 0
+        """The recorded tokens that no scan has answered yet."""
+        self._finds_old_rows = True
         self._after: str | None = None
         self.watermarks = Watermarks(group, topic)
 
@@ -62,7 +73,7 @@ class KeyLocks:
         return True
 
     def _count(self, wanted: Sequence[key_locks.FencingToken]) -> None:
-        self._taken += len(wanted)
+        self._taken = min(self._taken + len(wanted), OWED_PAGES_MAX * key_locks.PAGE)
         if self._after is None:
             # Workers start their cleanup at different keys.
             self._after = wanted[0].name
@@ -83,17 +94,22 @@ class KeyLocks:
             f"group {self._group} has handled a later delivery of its key. Nothing was changed."
         )
 
-    @property
-    def cleaning_is_due(self) -> bool:
-        """Whether a page's worth of keys was locked since the last cleanup."""
-        return self._taken >= key_locks.PAGE
+    def begin_cleaning(self) -> bool:
+        """Return whether a page is due. If so, `clean` must follow."""
+        tokens = key_locks.PAGE // SCANS_PER_TOKEN if self._finds_old_rows else key_locks.PAGE
+        if self._taken < tokens:
+            return False
+        self._taken -= tokens
+        return True
 
     def clean(self, dialect: str) -> Plain:
         """Delete the old rows of one page. The next call continues after it and wraps around."""
-        self._taken = 0
-        self._after = yield from key_locks.clean(
-            dialect, self._group, self._topic, self._after or "", now_ms() - key_locks.KEPT_MS
-        )
+        before_ms = now_ms() - key_locks.KEPT_MS
+        page = yield from key_locks.scan(self._group, self._topic, self._after or "", before_ms)
+        # Move on first, so that one locked row cannot stop the cleanup.
+        self._after = page.next
+        self._finds_old_rows = bool(page.idle)
+        yield from key_locks.delete_idle(dialect, self._group, self._topic, page, before_ms)
 
 
 def _tokens_of(messages: Sequence[Message]) -> list[key_locks.FencingToken]:

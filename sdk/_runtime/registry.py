@@ -25,6 +25,7 @@ from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
 from tallymq._db.status import GROUP_ENDING, PG_XACT_STATUS
 from tallymq._inbox.causes import identified
+from tallymq._inbox.keepalive import Keepalive
 from tallymq._runtime.handles import BaseTransaction
 from tallymq._runtime.open_transactions import HandlerSender, OpenTransactions
 from tallymq._runtime.runtime import Runtime
@@ -83,6 +84,7 @@ class Registry(ABC):
         self._asked_to_start = 0
         """The length of `consumers` at the last start()."""
         self._expected = Expected()
+        self._keepalive = Keepalive(is_on=settings.database_keepalive, timeout_ms=settings.database_tcp_timeout_ms)
         self._transactions = OpenTransactions(
             settings, self.by_status, self._drive_in_listener, self._expected, self.functions
         )

@@ -32,6 +32,7 @@ from tallymq._db.status import StatusChecker
 from tallymq._db.tables import probe
 from tallymq._inbox.claim import probe_inbox
 from tallymq._inbox.inbox import Sender
+from tallymq._inbox.keepalive import Keepalive
 from tallymq._outbox.fallback import Outbox
 from tallymq._outbox.rows import probe_outbox
 from tallymq._outbox.shipper import Shipper
@@ -77,6 +78,7 @@ class Registrations(Protocol):
     functions: dict[str, CheckFunction]
     consumers: list[ConsumerSpec]
     _expected: Expected
+    _keepalive: Keepalive
     _groups: dict[str, set[str]]
     _topics: dict[str, CreateTopicRequest]
 
@@ -234,7 +236,7 @@ class Runtime:
                 sender = self._registry._sender(self, spec.source)
                 interceptor = self._registry._interceptor(spec)
                 pool = spec.source and spec.source.pool
-                spec = replace(spec, sender=sender, interceptor=interceptor)
+                spec = replace(spec, sender=sender, interceptor=interceptor, keepalive=self._registry._keepalive)
                 spec = replace(spec, pool_queue=self._pool_queues.get(pool), peers=self._peers[pool])
                 make = partial(Consumer, self.engine, spec, self._isolation)
                 consumer = interceptor.consumer(make, self.engine, self._checker)

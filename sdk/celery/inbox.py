@@ -20,13 +20,16 @@ from tallymq._base.callables import reject_unstarted
 from tallymq._db import errors
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import Guard, Policy, guard_of
+from tallymq._db.steps import now_ms
 from tallymq._db.visibility import Unreadable
+from tallymq._inbox.bound import Blocked, Bound
 from tallymq._inbox.causes import Cause, Held
 from tallymq._inbox.claim import InboxClaim, RolledBack
 from tallymq._inbox.horizon import Horizon, Pruned, time_of
-from tallymq._inbox.sql import pruning
+from tallymq._inbox.keepalive import KeepaliveRefused
+from tallymq._inbox.sql import blockers, pruning
 from tallymq.celery.options import Start, Transactional, options_of
-from tallymq.celery.payloads import PLACE, Place
+from tallymq.celery.payloads import BLOCKED_DELAY_MS, BLOCKED_REASON, PLACE, Place
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.headers import INBOX_TASK_HEADER
 from tallymq.types import Repeat
@@ -66,6 +69,7 @@ class InboxTask(Task):  # type: ignore[misc]
     acks_on_failure = False
     acks_on_timeout = False
     _rolls_back = False
+    _row_bound: Bound | None = None
 
     @property
     def db(self) -> Any:  # noqa: ANN401 - a session or a connection
@@ -91,9 +95,13 @@ class InboxTask(Task):  # type: ignore[misc]
             raise ConfigurationError(f'{self.name} is an InboxTask, which needs the transport option "transactional".')
         # A direct call, an eager one and a broadcast have no place, and are never repeated.
         place = (self.request.properties or {}).get(PLACE)
-        claim = None if place is None else _Claim(self, options.namespace, Place(*place))
+        claim = None if place is None else _Claim(self, options.namespace, Place(*place), self._bound_in(database))
         try:
             result = self._until_settled(database, claim, call)
+        except Blocked as error:
+            advice = blockers.advice(error.dialect, [])
+            log.warning("Task %s[%s] waits, because %s. %s", self.name, self.request.id, BLOCKED_REASON, advice)
+            raise Reject(BLOCKED_REASON, requeue=True) from None
         except Held as error:
             raise Reject(str(error), requeue=False) from None
         except Retry:
@@ -110,12 +118,17 @@ class InboxTask(Task):  # type: ignore[misc]
             raise result
         return result
 
+    def _bound_in(self, database: Transactional) -> Bound:
+        if self._row_bound is None:
+            self._row_bound = Bound(database.client()._keepalive)
+        return self._row_bound
+
     def _until_settled(self, database: Transactional, claim: _Claim | None, call: Callable[[], object]) -> object:
         duplicates: set[str] = set()
         for _repeat in range(REPEATS_MAX):
             try:
                 return self._in_transaction(database, claim, partial(self._guarded, database, call, duplicates))
-            except _Restart:
+            except (_Restart, KeepaliveRefused):
                 continue
             except _Repeat as repeat:
                 self._rolls_back = True
@@ -198,8 +211,9 @@ class _Claim:
     handler or another InboxTask has sent has a third, because it gets a new task id if its sender runs again.
     """
 
-    def __init__(self, task: Task, group: str, place: Place) -> None:
+    def __init__(self, task: Task, group: str, place: Place, bound: Bound) -> None:
         self._task = task
+        self._bound = bound
         self._group = group
         self._place = place
         request = task.request
@@ -309,8 +323,14 @@ class _Claim:
 
     def _insert(self, db: object, name: str) -> bool:
         adapter = adapter_of(db)
+        insert = self._rows.insert(adapter.dialect, [(name, self._place)])
+        # The pool's processes share no memory of blocks. But a message that was lost or postponed is not new.
+        is_wary = now_ms() - time_of(self._place) >= BLOCKED_DELAY_MS
+        is_first = name == self._place.inbox_id
         try:
-            return bool(drive(adapter, db, self._rows.insert(adapter.dialect, [(name, self._place)])))
+            return bool(
+                drive(adapter, db, self._bound.run(adapter.dialect, insert, is_first=is_first, is_wary=is_wary))
+            )
         except Exception as error:
             if errors.is_read_only(error):
                 # After a failover, the next delivery would get the same connection to the old primary.

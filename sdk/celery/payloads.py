@@ -17,7 +17,10 @@ from tallymq.types import NO_REPEAT, Message, MessageOptions, Repeat
 Payload = dict[str, Any]
 """`body`, `content-type`, `content-encoding`, `headers` and `properties`."""
 
-Outcome = Literal["ack", "requeue", "reject", "pruned", "held", "release"]
+Outcome = Literal["ack", "requeue", "reject", "pruned", "held", "blocked", "release"]
+BLOCKED_REASON = "another database session holds its inbox row"
+BLOCKED_DELAY_MS = 10_000
+"""How long such a task is postponed. Each try keeps a process of the pool waiting for two seconds."""
 
 PLACE = "tallymq"
 """The property of a received message that holds its `Place`, as a list."""

@@ -8,10 +8,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
+from tallymq._consume.leases import Nack
 from tallymq._inbox.causes import HELD_REASON
 from tallymq._inbox.horizon import REASON
 from tallymq.celery import payloads
-from tallymq.celery.payloads import PLACE, Delivery, Outcome, Payload, Place
+from tallymq.celery.payloads import BLOCKED_DELAY_MS, PLACE, Delivery, Outcome, Payload, Place
 from tallymq.celery.window import ENTER_S_MAX, Window
 from tallymq.exceptions import ClosedError, DecodeError
 from tallymq.receiving import ReceivedMessage, Receiver
@@ -149,5 +150,7 @@ def _report(message: ReceivedMessage, outcome: Outcome) -> None:
                 message.reject(REASON)
             case "held":
                 message.reject(HELD_REASON)
+            case "blocked":
+                message._settle(Nack(delay_ms=BLOCKED_DELAY_MS, keeps_attempt=True))
             case "release":
                 message.release()

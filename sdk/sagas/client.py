@@ -11,6 +11,7 @@ from tallymq._base.settings import Settings
 from tallymq._db.adapter import adapter_of, execute
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
+from tallymq._inbox import bound
 from tallymq.exceptions import ConfigurationError
 
 Result = TypeVar("Result")
@@ -43,3 +44,10 @@ def run_sql(connection: object, make: Callable[[str], Generator[Statement, Rows,
             ) from error
         raise
     return result
+
+
+def lock_rows(
+    connection: object, make: Callable[[str], Generator[Statement, Rows, Result]], *, is_wary: bool = False
+) -> Flow[Result]:
+    """Like `run_sql`, in a handler's call, for statements that may wait for a row: see `Bound.run`. Raises Blocked."""
+    return run_sql(connection, lambda dialect: bound.current.get().run(dialect, make(dialect), is_wary=is_wary))

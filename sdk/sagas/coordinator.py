@@ -29,7 +29,7 @@ from tallymq.exceptions import ConfigurationError, SagaExists, TallyError
 from tallymq.proto import messaging_pb2
 from tallymq.sagas import store
 from tallymq.sagas.callbacks import CallbackRows
-from tallymq.sagas.client import Client, run_sql
+from tallymq.sagas.client import Client, lock_rows, run_sql
 from tallymq.sagas.progress import FAILED, SKIPPED, STEPS_MAX, Progress, Step, wait_ms
 from tallymq.sagas.protocol import PREFIX, Command, Outcome, Reply, reply_of, reply_topic, saga_key, trace_of
 from tallymq.sagas.replies import Replies
@@ -201,7 +201,7 @@ class Coordinator:
     def advance(self, message: Message, db: object, call: Callable[..., object]) -> Flow[None]:
         """Apply a reply. `call(callback, result, db)` runs a callback. Raises Reject."""
         reply = reply_of(message)
-        saga = yield from run_sql(db, lambda dialect: store.read(dialect, reply.saga_key, locking=True))
+        saga = yield from lock_rows(db, lambda dialect: store.read(dialect, reply.saga_key, locking=True))
         now_ms = self._now_ms()
         if self._rows.is_request(reply) or (reply.outcome, reply.detail) == (Outcome.RETRY, SKIPPED):
             if not (yield from self._take_skipped(saga, reply, db)) or saga is None:

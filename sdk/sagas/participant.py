@@ -19,7 +19,7 @@ from tallymq._db.tables import is_forbidden, is_missing_table
 from tallymq._inbox.sql import pruning
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas import barrier
-from tallymq.sagas.client import Client, run_sql
+from tallymq.sagas.client import Client, lock_rows, run_sql
 from tallymq.sagas.protocol import (
     GROUP_HEADER,
     REASON_LENGTH_MAX,
@@ -168,9 +168,11 @@ class Participant:
 
 def _enter(db: object, message: Message, command: Command) -> Flow[barrier.Entered]:
     if not isinstance(message, Failed):
-        return (yield from run_sql(db, lambda dialect: barrier.enter(dialect, command)))
+        # A later phase is a new message, which may have overtaken an action whose machine is gone.
+        is_wary = command.phase is not Phase.ACTION
+        return (yield from lock_rows(db, lambda dialect: barrier.enter(dialect, command), is_wary=is_wary))
     reason = message.reason[:REASON_LENGTH_MAX]
-    return (yield from run_sql(db, lambda dialect: barrier.decline(dialect, command, reason)))
+    return (yield from lock_rows(db, lambda dialect: barrier.decline(dialect, command, reason)))
 
 
 def _valid_command(message: Message) -> Command | None:

@@ -69,7 +69,8 @@ class Replies:
         consumer = self._consumer
         health = Health(is_live=True) if consumer is None else consumer.health()
         failing = self._streak.health().problems
-        return replace(health, problems=health.problems + failing, background_problems=failing)
+        background = health.background_problems + failing
+        return replace(health, problems=health.problems + failing, background_problems=background)
 
     async def start(self, deadline: float) -> None:
         """See `Consuming`."""

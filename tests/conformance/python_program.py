@@ -7,7 +7,14 @@ import logging
 import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -152,7 +159,7 @@ async def run_step(command: Command, pool: Any, db: Any, publish: Publish) -> No
 
 
 def client_options(settings: Command) -> dict[str, Any]:
-    same_names = ("service", "circuit_breaker", "fail_fast", "independent_halves")
+    same_names = ("service", "circuit_breaker", "fail_fast", "independent_halves", "database_keepalive")
     options = {name: settings[name] for name in same_names if name in settings}
     options["check_after_s"] = settings["check_after_ms"] / 1000
     if settings.get("tls"):
@@ -161,6 +168,10 @@ def client_options(settings: Command) -> dict[str, Any]:
         options["credential_file"] = settings["token_file"]
     if settings.get("timeout_ms"):
         options["timeout_s"] = settings["timeout_ms"] / 1000
+    if settings.get("database_tcp_timeout_ms"):
+        options["database_tcp_timeout_s"] = settings["database_tcp_timeout_ms"] / 1000
+    if settings.get("shutdown_timeout_ms"):
+        options["shutdown_timeout_s"] = settings["shutdown_timeout_ms"] / 1000
     if settings.get("mode") == "relay":
         options["mode"] = "outbox"
     if settings.get("every_option"):
@@ -283,8 +294,11 @@ async def serve(open_service: Callable[[Command, Any], AbstractAsyncContextManag
     tasks = {"stdin": asyncio.create_task(read_commands(control))}
     emit("hello", lacks=lacks)
     while settings := await control.get():
-        with tracing() if settings.get("tracing") else nullcontext():
-            async with open_pool(settings) as pool, open_service(settings, pool) as service:
+        async with AsyncExitStack() as resources:
+            if settings.get("tracing"):
+                resources.enter_context(tracing())
+            pool = await resources.enter_async_context(open_pool(settings))
+            async with open_service(settings, pool) as service:
                 emit("started")
                 while (command := await control.get())["command"] != "stop":
                     if command["command"] == "cancel":
@@ -293,6 +307,9 @@ async def serve(open_service: Callable[[Command, Any], AbstractAsyncContextManag
                         service["health"](command)
                     else:
                         tasks[command["id"]] = asyncio.create_task(report(service, command))
+            if settings.get("shutdown_timeout_ms"):
+                # The pool may wait for a silent database, which is not the client's doing.
+                tasks["pool"] = asyncio.create_task(resources.pop_all().aclose())
         emit("stopped")
 
 

@@ -50,7 +50,7 @@ class AsyncpgAdapter(Adapter):
         """Run one statement. The row count comes from the status tag, such as "INSERT 0 1"."""
         sql = with_style(statement.sql, "numeric_dollar")
         # Not prepare(), which bypasses asyncpg's statement cache.
-        if sql.startswith(("SELECT", "SHOW")) or " RETURNING " in sql:
+        if sql.startswith(("SELECT", "SHOW", "WITH changed")) or " RETURNING " in sql:
             # A subclass may turn the rows into something else. A pool's released proxy raises its own error.
             inner = patches.asyncpg_connection(connection)
             fetch = connection.fetch if inner is None else functools.partial(asyncpg.Connection.fetch, inner)

@@ -92,8 +92,10 @@ _CALL = re.compile(r"\b(\w++)\s*+\(")
 _WRITING_VERB = re.compile(r"\b(?: INSERT | (?<!FOR\s)(?<!KEY\s)UPDATE | DELETE | MERGE | INTO )\b", _FLAGS)
 _OPENS_BODY = re.compile(r"\bCREATE\b.*?\b(?:TRIGGER\b.*?\bBEGIN|BEGIN\s+ATOMIC)\b", _FLAGS)
 """The body of a trigger or a function has statements of its own, and then an END that commits nothing."""
-_PLAIN_WRITE = re.compile(r"\s*+(?: INSERT | UPDATE | DELETE | REPLACE )\b", _FLAGS)
-"""Spares the lexer the statements that may hold megabytes of values."""
+_PLAIN_WRITE = re.compile(
+    r"(?: /\*M!\s+SET\s+STATEMENT\b [^*]*+ \*/ )? \s*+(?: INSERT | UPDATE | DELETE | REPLACE )\b", _FLAGS
+)
+"""Spares the lexer the statements that may hold megabytes of values. The prefix limits a write's wait on MariaDB."""
 
 
 def _first_words(commit: str, kinds: str) -> re.Pattern[str]:

@@ -68,7 +68,8 @@ class LocalSettings:
     def note(self, parts: list[Part], parameters: object) -> Flow[bool]:
         """Record statements before they run. Return whether they only change settings and control the transaction."""
         texts = [part.text for part in parts]
-        has_call = any("set_config" in each.lower() for each in texts)
+        # A saga's statement restores the lock timeout that it lowers: see `_inbox.bound`.
+        has_call = any("set_config" in each.lower() and "'tallymq.lock_timeout'" not in each for each in texts)
         only_sets = True
         for part, sql in zip(parts, _with_parameters(texts, parameters) if has_call else texts, strict=True):
             if setting := _SET.match(sql, code_start("postgresql", sql)):

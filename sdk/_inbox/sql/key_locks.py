@@ -24,8 +24,7 @@ from tallymq.databases.schema import IDS_MAX
 KEPT_MS = 7 * 86_400_000
 """How long the row of an idle key is kept. After that, its queue's watermark detects stale deliveries."""
 PAGE = 500
-"""The rows scanned per cleanup, and the tokens that a worker records between cleanups. This bounds the table's growth.
-"""
+"""The rows that one cleanup scans."""
 
 _PARAMETERS = 6
 _WATERMARK = "queue "
@@ -160,8 +159,9 @@ def take_with_claim(
     # a key's row that the cleanup has deleted since the snapshot. For SERIALIZABLE, see `_stale_at_serializable`.
     seen = f"CASE WHEN {_ISOLATION} <> 'serializable' THEN GREATEST(({_SELECT_ROW}), ({_SELECT_ROW})) END"
     sql = (
-        f"WITH claimed AS ({claim.sql}) INSERT INTO tallymq_turn ({_COLUMNS}) SELECT ?, ?, ?, ?, ?, ? "  # noqa: S608 - constants
-        f"WHERE (SELECT count(*) FROM claimed) = {row_count} {_RAISE_ON_POSTGRESQL}, {seen}{session.columns}"
+        f"WITH claimed AS ({claim.sql}), changed AS (INSERT INTO tallymq_turn ({_COLUMNS}) SELECT ?, ?, ?, ?, ?, ? "  # noqa: S608 - constants
+        f"WHERE (SELECT count(*) FROM claimed) = {row_count} {_RAISE_ON_POSTGRESQL}, {seen}{session.columns}) "
+        "SELECT * FROM changed"
     )
     new_row = (*place, delivery.name, delivery.queue, delivery.token, now_ms())
     seen_rows = (*place, delivery.name, *place, _watermark(delivery.queue))
@@ -246,11 +246,16 @@ def scan(group: str, topic: str, after: str, before_ms: int) -> Generator[Statem
 def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> Generator[Statement, Rows, str]:
     """In a transaction, scan a page of rows after `after` and delete those unchanged since `before_ms`.
 
-    Return the start of the next page, or "" after the last. The watermarks are raised first, so that a handler that
-    waits for a deleted row sees them.
+    Return the start of the next page, or "" after the last.
     """
-    place = (group, topic)
     page = yield from scan(group, topic, after, before_ms)
+    yield from delete_idle(dialect, group, topic, page, before_ms)
+    return page.next
+
+
+def delete_idle(dialect: str, group: str, topic: str, page: Page, before_ms: int) -> Generator[Statement, Rows, None]:
+    """Delete a page's idle rows. The watermarks are raised first, so that a handler that waits for a row sees them."""
+    place = (group, topic)
     delete = "DELETE FROM tallymq_turn"
     if dialect == "mysql":
         # Without the hint, MySQL may scan the table and wait for the rows of running handlers.
@@ -265,7 +270,6 @@ def clean(dialect: str, group: str, topic: str, after: str, before_ms: int) -> G
             # Test the age again: the row may have been updated since the scan.
             where = f"consumer_group = ? AND topic = ? AND changed_ms < ? AND turn IN ({', '.join('?' * len(names))})"
             yield Statement(f"{delete} WHERE {where}", [*place, before_ms, *names])
-    return page.next
 
 
 def _raise_watermarks(

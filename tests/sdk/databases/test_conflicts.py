@@ -12,6 +12,7 @@ from tallymq import Reject, StaleAttempt
 from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
+from tallymq._inbox import bound
 from tallymq._inbox import inbox as _inbox
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
@@ -153,7 +154,8 @@ def test_a_conflict_in_the_handlers_own_statement_is_retried_unless_it_gives_a_v
 
 
 @pytest.mark.needs_mariadb
-def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox):
+def test_a_deadlock_on_the_inbox_tables_is_retried_in_place(mariadb, inbox, monkeypatch):
+    monkeypatch.setattr(bound, "LONG", bound.LONG._replace(mariadb_s=60))
     bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
     message = delivered(1, token=5)

@@ -12,6 +12,7 @@ from tallymq import StaleAttempt
 from tallymq._db import steps
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
+from tallymq._inbox.bound import Bound, Wait
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.sql import key_locks
@@ -42,7 +43,11 @@ class Worker:
     def __init__(self, engine):
         self.calls = 0
         self.statements = []
-        self._inbox = Inbox(source_of(sessionmaker(engine)), "bank-b", "transfers", may_be_abandoned=True)
+        # Tests keep a claim waiting while they act, which may take long on a busy machine.
+        bound = Bound()
+        bound.wait = Wait(postgresql_ms=60_000, mariadb_s=60, mysql_s=60)
+        source = source_of(sessionmaker(engine))
+        self._inbox = Inbox(source, "bank-b", "transfers", may_be_abandoned=True, bound=bound)
         sqlalchemy.event.listen(engine, "before_cursor_execute", lambda *given: self.statements.append(given[2]))
 
     def handle(self, message, *first):

@@ -1,0 +1,169 @@
+"""A consumer's blocked messages: those whose rows in the client's tables another database session holds.
+
+A blocked message is postponed, so it uses no attempt and is no longer a suspect. Other keys go on, because tries become
+short once a message is known to be blocked, and rarer the more of them there are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from tallymq._base.clock import monotonic
+from tallymq._base.tasks import end_tasks
+from tallymq._consume.handlers import ConsumerSpec, describe_error
+from tallymq._consume.received import Work
+from tallymq._db.access import opened
+from tallymq._inbox.bound import LONG, SHORT, Blocked, Bound
+from tallymq._inbox.sql import blockers
+
+log = logging.getLogger("tallymq")
+
+REPORT_S = 10.0
+"""Health and the log name a message that has been blocked for this long."""
+LOOK_UP_AFTER_S = 8.0
+"""With the long wait, a try that begins then ends just as the message is reported."""
+LOOK_UP_INTERVAL_S = 15.0
+POLL_S = 0.25
+"""InnoDB refreshes its list of transactions only after 0.1 s without a reader."""
+WARN_INTERVAL_S = 60.0
+WARY_S = 60.0
+"""How long a consumer expects blocks after its start, a redelivery or a block: see `Bound.is_wary`."""
+SPLIT_S = 5.0
+"""How long waits are short after a blocked batch, whose parts are tried next."""
+DELAY_S_MIN = 1.0
+DELAY_S_MAX = 30.0
+BACKOFF_S_MAX = 5.0
+WORKER_SHARE_MAX = 0.25
+"""The share of one worker's time that the tries of all blocked messages may take."""
+KEPT_S = 30.0
+"""How long a message is remembered after it was due. Another consumer may have got it."""
+MESSAGES_MAX = 10_000
+NAMED_SESSIONS_MAX = 5
+
+
+@dataclass(slots=True)
+class _Entry:
+    """One blocked message. Its times are on the monotonic clock."""
+
+    since: float
+    blocked_s: float = 0.0
+    """From `since` to the end of the last try."""
+    expiry_time: float = math.inf
+    sessions: frozenset[int] = frozenset()
+    """The blocking sessions, as far as they are known."""
+
+
+class BlockedMessages:
+    """Chooses each try's wait and each blocked message's delay, and reports a block that lasts."""
+
+    def __init__(self, spec: ConsumerSpec) -> None:
+        self._spec = spec
+        self._entries: dict[str, _Entry] = {}
+        """By message id, oldest first."""
+        self._dialect = ""
+        self._wary_until = monotonic() + WARY_S
+        self._short_until = 0.0
+        self._look_up_time = 0.0
+        self._look_ups: set[asyncio.Task[None]] = set()
+        self._warn_time = 0.0
+        self._warned_sessions: set[int] = set()
+
+    @contextmanager
+    def trying(self, bound: Bound, works: Sequence[Work]) -> Iterator[None]:
+        """Surround a call of the handler. If it raises Blocked for one message, set that error's delay."""
+        began = monotonic()
+        if any(work.suspect or work.message.attempt > 1 for work in works):
+            self._wary_until = began + WARY_S
+        if began >= self._short_until:
+            self._entries.clear()
+        look_up = self._start_look_up(works, began)
+        bound.is_wary = began < self._wary_until
+        bound.wait = SHORT if began < self._short_until and look_up is None else LONG
+        try:
+            yield
+        except Blocked as error:
+            self._note(works, error, began)
+            raise
+        except Exception:
+            self._forget(works)
+            raise
+        else:
+            self._forget(works)
+        finally:
+            if look_up is not None:
+                look_up.cancel()
+
+    def _forget(self, works: Sequence[Work]) -> None:
+        if self._entries:
+            for work in works:
+                self._entries.pop(work.message.id, None)
+            if not self._entries:
+                self._short_until = 0.0
+
+    def _note(self, works: Sequence[Work], error: Blocked, began: float) -> None:
+        now = monotonic()
+        self._dialect = error.dialect
+        self._wary_until = now + WARY_S
+        self._short_until = max(self._short_until, now + SPLIT_S)
+        if len(works) > 1:
+            return
+        self._entries = {name: each for name, each in self._entries.items() if each.expiry_time > began}
+        entry = self._entries.setdefault(works[0].message.id, _Entry(since=began))
+        if len(self._entries) > MESSAGES_MAX:
+            del self._entries[next(iter(self._entries))]
+        entry.blocked_s = now - entry.since
+        backoff_s = min(entry.blocked_s / 2, BACKOFF_S_MAX)
+        # A long wait is the exception, so a try counts as MySQL's short wait at most.
+        round_s = len(self._entries) * min(now - began, SHORT.mysql_s)
+        error.delay_s = min(DELAY_S_MAX, max(DELAY_S_MIN, backoff_s, round_s / WORKER_SHARE_MAX))
+        entry.expiry_time = now + error.delay_s + KEPT_S
+        self._short_until = max(self._short_until, entry.expiry_time)
+        if entry.blocked_s >= REPORT_S and (now >= self._warn_time or not entry.sessions <= self._warned_sessions):
+            self._warn_time = now + WARN_INTERVAL_S
+            self._warned_sessions = {session for each in self._entries.values() for session in each.sessions}
+            log.warning("%s", *self.problems())
+
+    def _start_look_up(self, works: Sequence[Work], now: float) -> asyncio.Task[None] | None:
+        """Look for the blocking session during this try, if that is due. Databases tell only while somebody waits."""
+        entry = self._entries.get(works[0].message.id) if len(works) == 1 else None
+        if entry is None or now - entry.since < LOOK_UP_AFTER_S or now < self._look_up_time:
+            return None
+        self._look_up_time = now + LOOK_UP_INTERVAL_S
+        task = asyncio.create_task(self._look_up(entry))
+        self._look_ups.add(task)
+        task.add_done_callback(self._look_ups.discard)
+        return task
+
+    async def _look_up(self, entry: _Entry) -> None:
+        try:
+            async with opened(self._spec.source) as database:
+                while not (sessions := await database.run(blockers.find)):  # noqa: ASYNC110 - it polls a server
+                    await asyncio.sleep(POLL_S)
+                entry.sessions = sessions
+        except Exception as error:  # noqa: BLE001 - such as a missing grant; the report then says whom to ask
+            log.info("The session that blocks a message of %s is unknown: %s", self._spec.topic, describe_error(error))
+
+    def problems(self) -> tuple[str, ...]:
+        """Return the problem for health, if a block has lasted. Thread-safe."""
+        now = monotonic()
+        entries = [each for each in list(self._entries.values()) if now < each.expiry_time]
+        oldest_s = max((each.blocked_s for each in entries), default=0.0)
+        if oldest_s < REPORT_S:
+            return ()
+        sessions = sorted({session for each in entries for session in each.sessions})[:NAMED_SESSIONS_MAX]
+        count = "1 blocked message" if len(entries) == 1 else f"{len(entries)} blocked messages"
+        problem = (
+            f"The consumer of {self._spec.topic}, group {self._spec.group}, has {count}, the oldest for {oldest_s:.0f} "
+            "s. Another database session holds their rows in TallyMQ's tables: a slow handler, or one whose machine "
+            f"is gone. They wait without using attempts. {blockers.advice(self._dialect, sessions)}"
+        )
+        return (problem,)
+
+    async def close(self) -> None:
+        """End the look-ups."""
+        await end_tasks(list(self._look_ups))

@@ -1,0 +1,53 @@
+"""Has PostgreSQL notice that a handler's machine is gone, so that it ends the transaction and frees its locks.
+
+The settings are local to the transaction, and a stricter value of the server stays. They judge the connection, and not
+the handler: a live machine answers keepalives however long its handler takes.
+"""
+
+from __future__ import annotations
+
+import logging
+
+from tallymq._db import errors
+
+log = logging.getLogger("tallymq")
+
+KEEPALIVES = {"tcp_keepalives_idle": 15, "tcp_keepalives_interval": 5, "tcp_keepalives_count": 3}
+"""Together they end a silent connection after 30 s."""
+
+
+class KeepaliveRefused(Exception):
+    """The server has refused the settings. The transaction must run again, and will then leave them out."""
+
+
+def _at_most(name: str, limit: int) -> str:
+    # 0 stands for the system's default, or for no limit.
+    current = f"current_setting('{name}')"
+    value = f"CASE WHEN CAST({current} AS integer) BETWEEN 1 AND {limit} THEN {current} ELSE '{limit}' END"
+    return f"set_config('{name}', {value}, true)"
+
+
+class Keepalive:
+    """The TCP settings that one client asks for. All its workers share them."""
+
+    def __init__(self, *, is_on: bool, timeout_ms: int = 0) -> None:
+        limits = dict(KEEPALIVES) if is_on else {}
+        if timeout_ms:
+            limits["tcp_user_timeout"] = timeout_ms
+        self.calls = tuple(_at_most(name, limit) for name, limit in limits.items())
+        """The expressions that make the settings. Empty once the server has refused them."""
+
+    def explain(self, error: Exception) -> None:
+        """Raise KeepaliveRefused if that is why a statement with `calls` has failed."""
+        # An ORM's own error quotes the statement, and so names the settings whatever has failed.
+        cause = errors.original(error)
+        text = errors.first_line(cause)
+        if errors.sqlstate(cause) is None or "tcp_" not in text:
+            return
+        if self.calls:
+            self.calls = ()
+            log.warning(
+                "The database refuses TCP keepalive settings, so it may keep the locks of a lost worker for hours: %s",
+                text,
+            )
+        raise KeepaliveRefused from error
