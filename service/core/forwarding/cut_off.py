@@ -17,7 +17,7 @@ from tallymq.service.core.forwarding.directory import Directory
 SERVING_S = 5.0
 """How long a group's polls are served from the other shards between two errors."""
 GROUPS_MAX = 16_384
-"""How many pairs of a group and a topic are remembered. The oldest is served for another `SERVING_S`."""
+"""How many pairs of a group and a topic are remembered. A forgotten one gets its next error early."""
 
 
 class CutOff(Refused):
@@ -33,7 +33,8 @@ class CutOffShards:
 
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
-        self._due_s = OrderedDict[tuple[str, str], float]()
+        self._due_s = OrderedDict[tuple[str, str], float | None]()
+        """When each group and topic gets its next error; None from an error until the next poll."""
 
     def check(self, group: str, topic: str, shards: Collection[int]) -> CutOff | None:
         """Return the error that replaces an empty answer, if there is one. Raise it when the group's turn has come."""
@@ -43,10 +44,13 @@ class CutOffShards:
             self._due_s.pop(key, None)
             return None
         now_s = asyncio.get_running_loop().time()
-        if now_s >= self._due_s.setdefault(key, now_s + SERVING_S):
-            # The next poll starts the next period, so that it is served however late it comes.
-            del self._due_s[key]
+        due_s = self._due_s.get(key, now_s)
+        if due_s is None:
+            # The period begins only now, so that the poll after an error is served however late it comes.
+            self._due_s[key] = now_s + SERVING_S
+        elif due_s <= now_s:
+            self._due_s[key] = None
+            if len(self._due_s) > GROUPS_MAX:
+                self._due_s.popitem(last=False)
             raise CutOff(cut_off)
-        if len(self._due_s) > GROUPS_MAX:
-            self._due_s.popitem(last=False)
         return CutOff(cut_off)

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from tallymq.proto.broker_logic.model import ConsumerOptions, Delivered
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.consume.sink import Sink
-from tallymq.service.core.errors import Refused
+from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.lifecycle import deadline
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.operations.calls import Calls
@@ -21,6 +21,10 @@ from tallymq.service.core.tasks import Tasks
 from tallymq.txn.model.commands import LeasedRange
 
 Release = Callable[[Principal, str, Sequence[LeasedRange]], None]
+
+RECOVERING_S = 30.0
+"""How long a failed fetch's shard is asked. Its leader may be behind a cut link, which it takes up to 20 s to leave."""
+PAUSE_S = 0.5
 
 log = structlog.get_logger("tallymq.service.core.forwarding")
 
@@ -80,14 +84,21 @@ class LostFetches:
         ends_stream: bool,
     ) -> None:
         group, topic, consumer = options.group, options.topic, options.consumer
-        try:
-            with deadline(None):
-                ranges = await self._call(
-                    Messaging.open_leases, principal, group, topic, shard, consumer, ends_stream=ends_stream
-                )
-        except Refused as error:
-            log.info("undelivered messages wait for their leases to expire", group=group, error=error.name)
-            return
+        now_s = asyncio.get_running_loop().time
+        # A new stream waits for its first reports, and a late one could end its successor.
+        until_s = now_s() + (0 if ends_stream else RECOVERING_S)
+        while True:
+            try:
+                with deadline(None):
+                    ranges = await self._call(
+                        Messaging.open_leases, principal, group, topic, shard, consumer, ends_stream=ends_stream
+                    )
+                break
+            except Refused as error:
+                if error.name not in (Error.NOT_LEADER, Error.OUTCOME_UNKNOWN) or now_s() >= until_s:
+                    log.info("undelivered messages wait for their leases to expire", group=group, error=error.name)
+                    return
+            await asyncio.sleep(PAUSE_S)
         missing = [each for each in ranges if (each.queue, each.lease) not in returned]
         if not options.accepts_open_leases:
             self._release(principal, group, missing)

@@ -126,6 +126,25 @@ def lose_first_lease(instant, shard, how, monkeypatch):
     monkeypatch.setattr(shard, "propose", propose)
 
 
+async def test_a_failed_fetch_is_released_although_its_shard_is_out_of_reach_at_first(instant, monkeypatch):
+    """The reply was lost on a cut link, and the leader has yet to hand over."""
+    shard = await one_queue(instant)
+    broker, options = instant.node.parts.core.forwarding, ConsumerOptions(GROUP, TOPIC, 1, LONG_MS)
+    await publish(instant, "lost")
+    lose_first_lease(instant, shard, "reply lost", monkeypatch)
+    call = broker.lost_fetches._call
+
+    async def cut_off_once(*_arguments, **_named):
+        broker.lost_fetches._call = call
+        raise Refused(Error.NOT_LEADER)
+
+    broker.lost_fetches._call = cut_off_once
+    with pytest.raises(Refused):
+        await broker.fetch(Principal(), options)
+    (again,) = await broker.fetch(Principal(), options, wait_ms=20_000)
+    assert (again.first_offset, again.attempt) == (0, 1)
+
+
 @pytest.mark.parametrize("how", ["reply lost", "leader deposed"])
 async def test_a_forwarding_server_releases_what_a_failed_fetch_has_leased(instant, how, monkeypatch):
     shard = await one_queue(instant)

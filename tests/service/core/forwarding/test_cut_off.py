@@ -27,22 +27,22 @@ async def broker(instant, monkeypatch):
 
 
 async def test_a_poll_that_finds_nothing_names_the_shard(broker):
-    with pytest.raises(Refused, match=NAMED):
-        await broker.fetch(CALLER, OPTIONS)
+    for _ in range(2):
+        with pytest.raises(Refused, match=NAMED):
+            await broker.fetch(CALLER, OPTIONS)
 
 
-async def test_a_backlog_on_other_shards_neither_hides_the_shard_nor_is_stranded(broker):
+async def test_a_backlog_on_other_shards_neither_hides_the_shard_nor_is_stranded(broker, monkeypatch):
+    monkeypatch.setattr(cut_off, "SERVING_S", 0)
     for _ in range(2):
         await broker.publish(CALLER, Frame([BATCH]))
-    assert await broker.fetch(CALLER, OPTIONS)
-    broker.cut_off._due_s["readers", "orders"] -= cut_off.SERVING_S
-    with pytest.raises(Refused, match=NAMED):
-        await broker.fetch(CALLER, OPTIONS)
-    assert await broker.fetch(CALLER, OPTIONS)
+    for _ in range(2):
+        with pytest.raises(Refused, match=NAMED):
+            await broker.fetch(CALLER, OPTIONS)
+        assert await broker.fetch(CALLER, OPTIONS)
 
 
-async def test_a_subscription_ends_so_that_its_client_tries_another_server(broker, monkeypatch):
-    monkeypatch.setattr(cut_off, "SERVING_S", 0)
+async def test_a_subscription_ends_so_that_its_client_tries_another_server(broker):
     async with broker.subscribe(CALLER, OPTIONS, SimpleNamespace(blocked_s=lambda: None, unwritten=list)) as stream:
         stream.add_credit(1, 1_000)
         with pytest.raises(Refused, match=NAMED):
