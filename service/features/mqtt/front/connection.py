@@ -108,6 +108,8 @@ class Connection:
         asked, _ = await self._next_packet(CONNECT_S)
         assert isinstance(asked, Connect), "the decoder accepts no other first packet"
         self._asked, self._encoder = asked, Encoder(self._decoder.is_v5, asked.properties)
+        if not asked.keep_alive_s:
+            self._stream.probe_when_idle()
         login, metrics = _login_of(asked, self._encoder.is_v5), self._hub.core.metrics
         principal = await self._authenticate(asked)
         self._name = principal.name

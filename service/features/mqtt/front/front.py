@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -100,8 +99,6 @@ class MqttFront:
         try:
             is_certified = self._settings.client_certificate_required
             caller = certified_caller(source, tls) if is_certified else Caller(source, tls is not None)
-            # For clients that turn MQTT's own keep-alive off.
-            writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         except (Refused, OSError):
             writer.transport.abort()
         else:
@@ -113,7 +110,7 @@ class MqttFront:
         if self._hub is None or self._is_draining:
             raw.abort()
             return
-        stream = Stream(transport)
+        stream = Stream(transport, raw)
         address = address_text(*(raw.get_extra_info("peername") or ("", 0))[:2])
         connection = Connection(
             self._hub, stream, caller, partial(self._admitted, self._hub.core, address), needs_password

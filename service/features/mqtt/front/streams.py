@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from contextlib import suppress
 from typing import Protocol
 
@@ -16,6 +17,8 @@ BUFFERED_BYTES_MAX = 64 << 10
 FLOODED_BYTES = 5 << 20
 """More than `BUFFERED_BYTES_MAX` and the largest message."""
 CLOSE_S = 2.0
+PROBES = {"TCP_KEEPIDLE": 60, "TCP_KEEPALIVE": 60, "TCP_KEEPINTVL": 20, "TCP_KEEPCNT": 3}
+"""The kernel closes a silent connection after two minutes, not two hours. The second name is macOS's for the first."""
 
 
 class Transport(Protocol):
@@ -86,8 +89,9 @@ class WebSocket:
 class Stream:
     """Joins the packets of one loop iteration into one write. A broken connection shows as the end of its input."""
 
-    def __init__(self, transport: Transport) -> None:
+    def __init__(self, transport: Transport, raw: asyncio.BaseTransport) -> None:
         self._transport = transport
+        self._raw = raw
         self._buffer = bytearray()
         self._writing: asyncio.Task[None] | None = None
         self._taken = asyncio.Event()
@@ -96,6 +100,17 @@ class Stream:
     def is_flooded(self) -> bool:
         """Whether the peer keeps sending requests without reading the answers."""
         return len(self._buffer) > FLOODED_BYTES
+
+    def probe_when_idle(self) -> None:
+        """Make the kernel notice a vanished client. Probes wake a device, so this is for one without a keep-alive."""
+        # The client may have closed the connection already.
+        if (connection := self._raw.get_extra_info("socket")) is None:
+            return
+        with suppress(OSError):
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+            for name, value in PROBES.items():
+                if hasattr(socket, name):
+                    connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
     async def read(self) -> bytes:
         """Return some bytes, or none at the end."""

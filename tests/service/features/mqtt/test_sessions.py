@@ -1,6 +1,7 @@
 """Exact packet sequences against a node in this process, with a second MQTT front that stands for another server."""
 
 import asyncio
+import socket
 import time
 from types import SimpleNamespace
 
@@ -13,9 +14,10 @@ from tallymq.service.core.access.authorizer import SYSTEM, Principal
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.mqtt import hub, keeper, leftovers, outbox, publisher
-from tallymq.service.features.mqtt.front import connection
+from tallymq.service.features.mqtt.front import connection, front
 from tallymq.service.features.mqtt.front.packets import Kind
 from tallymq.service.features.mqtt.front.reasons import Reason
+from tallymq.service.features.mqtt.front.streams import Stream
 from tallymq.service.features.mqtt.front.wire import Property
 from tallymq.service.features.mqtt.model import Publication
 from tallymq.service.features.mqtt.store import StoredWill, Will, shared_group
@@ -107,6 +109,23 @@ async def test_3_1_2_22_a_silent_client_is_disconnected_and_its_will_published(w
     listener, silent = await world.subscriber("t/a"), await world.connect("silent", keep_alive_s=1, will="t/a")
     assert await silent.ending() == Reason.KEEP_ALIVE_TIMEOUT
     assert await listener.payloads(1) == [b"silent"]
+
+
+@pytest.mark.parametrize(("keep_alive_s", "silent_s_max"), [(0, 120), (600, None)])
+async def test_the_kernel_probes_only_a_client_without_a_keep_alive(world, monkeypatch, keep_alive_s, silent_s_max):
+    sockets = []
+
+    def stream(transport, raw):
+        sockets.append(raw.get_extra_info("socket"))
+        return Stream(transport, raw)
+
+    monkeypatch.setattr(front, "Stream", stream)
+    await world.connect(keep_alive_s=keep_alive_s)
+    (accepted,) = sockets
+    options = socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL, socket.TCP_KEEPCNT
+    idle_s, interval_s, count = (accepted.getsockopt(socket.IPPROTO_TCP, each) for each in options)
+    is_probed = accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+    assert (idle_s + count * interval_s if is_probed else None) == silent_s_max
 
 
 async def test_a_server_that_was_declared_dead_ends_its_connections(world):
