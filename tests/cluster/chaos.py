@@ -22,6 +22,7 @@ from tests.cluster.field import Field
 from tests.cluster.load import ROOT, Load
 from tests.cluster.nemeses import PROFILES, chosen
 from tests.cluster.nemesis_network import Hidden
+from tests.cluster.nemesis_silence import SilentMachine
 from tests.cluster.product import ProductRound
 from tests.cluster.recovery import recoveries, summary
 from tests.cluster.schedule import Options, Schedule, say, write_results
@@ -83,7 +84,7 @@ class EngineRound:
         settled.settle()
         say(f"at rest after {time.monotonic() - resting:.0f} s")
         whole = self.folder / "history.jsonl"
-        hidden = [fault for fault in self.schedule.faults if fault.nemesis == Hidden.name]
+        hidden = [fault for fault in self.schedule.faults if fault.nemesis in (Hidden.name, SilentMachine.name)]
         blocked = [Blocked("harness", fault.began_us, fault.healed_us + STREAM_ENDS_US) for fault in hidden]
         gather([client.history for client in load.clients], [*settled.events, *blocked], whole)
         verdict = check(read(whole))

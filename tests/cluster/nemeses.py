@@ -18,6 +18,7 @@ from tests.cluster.nemesis_flood import Flood
 from tests.cluster.nemesis_members import Member
 from tests.cluster.nemesis_network import Bridge, Half, Hidden, Loss, OneWay, Ring, SlowLink
 from tests.cluster.nemesis_servers import CutOffGateway, KillGateway, KillSecondSite, PauseGateway
+from tests.cluster.nemesis_silence import CutLink, NoPeers, SilentMachine
 
 ALL: tuple[type[Nemesis], ...] = (
     Kill,
@@ -30,6 +31,9 @@ ALL: tuple[type[Nemesis], ...] = (
     Bridge,
     Ring,
     Hidden,
+    CutLink,
+    SilentMachine,
+    NoPeers,
     Loss,
     SlowLink,
     SlowDisk,

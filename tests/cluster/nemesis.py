@@ -5,6 +5,7 @@ thread may start and heal a nemesis repeatedly.
 """
 
 import signal
+import threading
 from abc import ABC, abstractmethod
 from random import Random
 from typing import ClassVar
@@ -23,6 +24,7 @@ class Nemesis(ABC):
     name: ClassVar[str]
     keeps_majority: ClassVar[bool] = True
     needs_clocks: ClassVar[bool] = False
+    demands_progress: ClassVar[bool] = False
 
     def __init__(self, field: Field, chooser: Random) -> None:
         self.field = field
@@ -32,6 +34,10 @@ class Nemesis(ABC):
     @abstractmethod
     def start(self) -> str:
         """Inject the fault and return a description of it."""
+
+    def hold(self, seconds: float) -> None:
+        """Let the fault last for at least so long."""
+        threading.Event().wait(seconds)
 
     @abstractmethod
     def heal(self) -> None:

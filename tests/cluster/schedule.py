@@ -2,7 +2,6 @@
 
 import json
 import random
-import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -69,7 +68,7 @@ class Schedule:
             what = nemesis.start()
             say(f"{nemesis.name}: {what} (at {rate:.0f} operations/s)")
             meanwhile()
-            threading.Event().wait(options.hold_s * self._chooser.uniform(1 - HOLD_SPREAD, 1 + HOLD_SPREAD))
+            nemesis.hold(options.hold_s * self._chooser.uniform(1 - HOLD_SPREAD, 1 + HOLD_SPREAD))
             nemesis.heal()
             self.faults.append(Fault(nemesis.name, what, nemesis.keeps_majority, began_us, now_us(), rate))
 

@@ -36,8 +36,10 @@ HOLD_S = "4"
 FAULTS = 5
 """The minimum, each of a different kind. An idle machine runs two or three times as many."""
 CLOCKS = ",".join(name for name, kind in NEMESES.items() if kind.needs_clocks)
-OTHERS = ",".join(name for name, kind in NEMESES.items() if not kind.needs_clocks)
-"""Clock faults run separately because a fake clock costs a node 50% more CPU. `make chaos` mixes all faults."""
+SILENCES = ",".join(name for name, kind in NEMESES.items() if kind.demands_progress)
+OTHERS = ",".join(name for name, kind in NEMESES.items() if not kind.needs_clocks and not kind.demands_progress)
+"""Clock faults run separately because a fake clock costs a node 50% more CPU, and silences because they last longer.
+`make chaos` mixes all faults."""
 MISSED = re.compile(r" lost: |tallymqd: .*(?:run `tallymq node replace |The store could not )")
 """Output that shows data loss: a checker anomaly, or a node that fails to start or exits over missing data."""
 MANY = ("--nemesis", OTHERS, "--faults", str(FAULTS), "--hold-s", HOLD_S)
@@ -78,6 +80,13 @@ def test_clocks_that_jump_back_and_forth_change_nothing(tmp_path: Path) -> None:
     code, said = chaos(tmp_path, "--nemesis", CLOCKS, "--minutes", "0.1", "--faults", "2", "--hold-s", HOLD_S)
     assert code == 0, said
     assert kinds(said) == len(CLOCKS.split(","))
+
+
+@pytest.mark.soak
+def test_messages_flow_under_load_while_a_link_or_a_machine_stays_silent(tmp_path: Path) -> None:
+    code, said = chaos(tmp_path, "--nemesis", SILENCES, "--minutes", "0.1", "--faults", "3", "--hold-s", HOLD_S)
+    assert code == 0, said
+    assert kinds(said) == len(SILENCES.split(","))
 
 
 @pytest.mark.soak
