@@ -41,6 +41,34 @@ groups:
           description: >-
             It is stopped, cut off, or its pod cannot be scheduled. Bring it back, or run `tallymq node replace` or
             `tallymq node remove`. Do not restart another node meanwhile.
+      # Another node reaches the peer, and this node reaches another peer, so neither is down or fully cut off.
+      - alert: TallyMQLinkCut
+        expr: >-
+          tallymq_peer_connected == 0
+          and on (job, peer) max by (job, peer) (tallymq_peer_connected) == 1
+          and on (job, instance, node) max by (job, instance, node) (tallymq_peer_connected) == 1
+        for: 2m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.instance }} has no link to {{ $labels.peer }}, though both run."
+          description: >-
+            Both give their shards to nodes that have all links. If there is none, messages wait, and
+            `tallymq cluster health` names their shards. Repair the network or the certificates between the two, and
+            restart no other node meanwhile. See "Cut links" in docs/operations.md.
+      # Gateways often have a job of their own, so only the node's name is matched.
+      - alert: TallyMQGatewayLinkCut
+        expr: >-
+          tallymq_gateway_linked == 0
+          and on (peer) (max by (job, peer) (tallymq_peer_connected) == 1)
+        for: 2m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The gateway at {{ $labels.instance }} has no link to {{ $labels.peer }}, though that node runs."
+          description: >-
+            Its calls to the shards that the node leads fail, so its clients need another server. Repair the network,
+            stop the gateway, or run `tallymq node drain`. See "Cut links" in docs/operations.md.
       - alert: TallyMQGatewaysDown
         expr: >-
           count by (job) (last_over_time(tallymq_gateway_ready[1d]))

@@ -13,6 +13,7 @@ from tallymq._base.dead_letter_counts import totals_by_group
 from tallymq._base.formats import counted, duration_text, size_text, time_text
 from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._cluster.lag import overdue_ms
+from tallymq._cluster.links import missing_link_texts, unlinked_peers
 from tallymq._cluster.node_states import node_state_notices
 from tallymq._cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._cluster.shard_time import clocks_off, shards_off
@@ -148,15 +149,9 @@ def _nodes(cluster_view: Survey) -> Iterator[Finding]:
     for gone in cluster_view.removed:
         message = f"{gone.node} was removed from the cluster, and still runs at {gone.address}."
         yield Finding("nodes", NOTICE, gone.node, message, f"Stop it, and {NAME_OTHERS}")
-    responding = {answer.node for answer in cluster_view.responding}
     for answer in cluster_view.responding:
-        cut_off = sorted(responding - set(answer.report.connected_nodes) - {answer.node})
-        if cut_off:
-            yield Finding(
-                "nodes", PROBLEM, answer.node,
-                f"{answer.node} has no connection to {', '.join(cut_off)}, though both answer.",
-                "Look at the network and the certificates between them; both logs say why.",
-            )  # fmt: skip
+        if unlinked_peers(answer, cluster_view):
+            yield Finding("nodes", PROBLEM, answer.node, *missing_link_texts(answer, cluster_view))
     if len({tuple(sorted(status.node for status in answer.nodes)) for answer in cluster_view.responding}) > 1:
         message = "The nodes do not agree on who belongs to the cluster."
         advice = "Retry in a few seconds: shard 0 replicates membership. If it persists, see `tallymq shard show 0`."

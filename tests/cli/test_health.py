@@ -186,6 +186,21 @@ def test_a_node_that_takes_no_writes_or_is_not_reached_counts_for_no_majority(
     assert health.spare_nodes == 0
 
 
+@pytest.mark.parametrize(
+    ("cuts", "advice"),
+    [([(0, 1)], "If no leader moves to n3 within 20 seconds"), ([(0, 1), (1, 2)], "No node has all links")],
+)
+def test_a_cut_link_names_the_shards_that_wait_and_whether_their_leader_can_move(
+    cuts: list[tuple[int, int]], advice: str
+) -> None:
+    whole = well()
+    for one, other in (*cuts, *map(reversed, cuts)):
+        whole.answers[one].report.connected_nodes.remove(whole.answers[other].node)
+    (finding,) = [each for each in examine(whole, {}, NOW_MS).findings if each.subject == "n2"]
+    assert finding.message.endswith("Its polls, calls and decisions for shards 0, 1 wait.")
+    assert advice in finding.action
+
+
 def replicas_wait(whole: Survey) -> None:
     whole.answers[1].report.refuses_copies = True
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+from itertools import permutations
 from pathlib import Path
 
 import pytest
@@ -109,7 +110,8 @@ async def test_alerts_ask_for_metrics_that_a_node_has(instant: Running) -> None:
     for name, expression in rules().items():
         asked = set(re.findall(r"tallymq_\w+", expression))
         assert asked, name
-        asked -= {"tallymq_process_running", "tallymq_gateway_ready"}  # Of a supervisor and a gateway.
+        # Of a supervisor and a gateway.
+        asked -= {"tallymq_process_running", "tallymq_gateway_ready", "tallymq_gateway_linked"}
         assert {each.removesuffix("_total") for each in asked} <= {each.removesuffix("_total") for each in names}, name
 
 
@@ -154,6 +156,14 @@ def lagging(*lags_s, fires=False):
     return target("mq", "a", UP) | series, {"TallyMQNodeSlow": 1} if fires else {}
 
 
+def links(*missing, down="0x40"):
+    """Return the series of three running nodes. "ab" in `missing` says that a has no connection to b."""
+    series = 'tallymq_peer_connected{job="mq",instance="%s",peer="%s"}'
+    values = {series % pair: down if "".join(pair) in missing else "1x40" for pair in permutations("abc", 2)}
+    return target("mq", "a", UP) | values
+
+
+GATEWAY_LINK = 'tallymq_gateway_linked{job="gateways",instance="g",peer="c"}'
 SUPERVISED = {
     'up{job="mq",instance="a"}': "1x40",
     'tallymq_process_running{job="mq",instance="a",node="node-1"}': "1x40",
@@ -179,7 +189,11 @@ OUTAGES = {
         {"TallyMQNodeMissing": 1},
     ),
     "a removed node": (TWO_NODES | target("mq", "c", VANISHES) | {PEER % "a": "1 1 0 stale"}, {}),
-    "one broken link": (TWO_NODES | {PEER % "a": "0x40", PEER % "b": "1x40"}, {}),
+    "a cut link": (links("ab", "ba"), {"TallyMQLinkCut": 2}),
+    "a link that is cut for a moment": (links("ab", "ba", down="1x29 0 1x10"), {}),
+    "a node without peers": (links("ab", "ba", "ac", "ca"), {"TallyMQNodeMissing": 1}),
+    "a gateway without a link": (links() | {GATEWAY_LINK: "0x40"}, {"TallyMQGatewayLinkCut": 1}),
+    "a gateway and a lost node": (links("ac", "ca", "bc", "cb") | {GATEWAY_LINK: "0x40"}, {"TallyMQNodeMissing": 1}),
     "gateways that stay Pending": only(gateway_ready="1 1 stale", fires=["GatewaysDown"]),
     "a ready gateway": only(gateway_ready="1x40"),
     "one of two clusters": (target("mq", "a", UP) | target("other", "b", DIES), {NODE_DOWN: 1, ALL_DOWN: 1}),
