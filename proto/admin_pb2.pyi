@@ -2213,7 +2213,7 @@ class GetNodeReply(_message.Message):
     def __init__(self, cluster: _Optional[str] = ..., node: _Optional[_Union[NodeStatus, _Mapping]] = ..., report: _Optional[_Union[NodeReport, _Mapping]] = ...) -> None: ...
 
 class NodeReport(_message.Message):
-    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load", "upgrade", "stalled_consumers")
+    __slots__ = ("version", "time_ms", "uptime_ms", "free_bytes", "free_bytes_min", "log_bytes", "state_bytes", "refusal", "certificates", "connected_nodes", "shards_led", "admits", "removed", "dead_letters", "shards", "group_lags", "refuses_copies", "gateways", "overload_stage", "open_to_anyone", "silent_producers", "idle_consumers", "disk_full_ms", "cpu_ms", "disk", "largest_topics", "stalled_replicas", "blocked_keys", "handler_conflicts", "unprotected_groups", "setup", "load", "upgrade", "stalled_consumers", "unread_topics", "expiring_credentials")
     VERSION_FIELD_NUMBER: _ClassVar[int]
     TIME_MS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
@@ -2248,6 +2248,8 @@ class NodeReport(_message.Message):
     LOAD_FIELD_NUMBER: _ClassVar[int]
     UPGRADE_FIELD_NUMBER: _ClassVar[int]
     STALLED_CONSUMERS_FIELD_NUMBER: _ClassVar[int]
+    UNREAD_TOPICS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_CREDENTIALS_FIELD_NUMBER: _ClassVar[int]
     version: str
     time_ms: int
     uptime_ms: int
@@ -2282,7 +2284,31 @@ class NodeReport(_message.Message):
     load: NodeLoad
     upgrade: UpgradeStatus
     stalled_consumers: _containers.RepeatedCompositeFieldContainer[StalledConsumers]
-    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ..., upgrade: _Optional[_Union[UpgradeStatus, _Mapping]] = ..., stalled_consumers: _Optional[_Iterable[_Union[StalledConsumers, _Mapping]]] = ...) -> None: ...
+    unread_topics: _containers.RepeatedCompositeFieldContainer[UnreadTopic]
+    expiring_credentials: _containers.RepeatedCompositeFieldContainer[ExpiringCredential]
+    def __init__(self, version: _Optional[str] = ..., time_ms: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., free_bytes: _Optional[int] = ..., free_bytes_min: _Optional[int] = ..., log_bytes: _Optional[int] = ..., state_bytes: _Optional[int] = ..., refusal: _Optional[str] = ..., certificates: _Optional[_Iterable[_Union[CertificateStatus, _Mapping]]] = ..., connected_nodes: _Optional[_Iterable[str]] = ..., shards_led: _Optional[int] = ..., admits: bool = ..., removed: bool = ..., dead_letters: _Optional[_Union[DeadLetterCounts, _Mapping]] = ..., shards: _Optional[int] = ..., group_lags: _Optional[_Iterable[_Union[GroupLag, _Mapping]]] = ..., refuses_copies: bool = ..., gateways: _Optional[_Iterable[_Union[GatewayStatus, _Mapping]]] = ..., overload_stage: _Optional[int] = ..., open_to_anyone: bool = ..., silent_producers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., idle_consumers: _Optional[_Iterable[_Union[StalledGroup, _Mapping]]] = ..., disk_full_ms: _Optional[int] = ..., cpu_ms: _Optional[int] = ..., disk: _Optional[_Union[DiskStatus, _Mapping]] = ..., largest_topics: _Optional[_Iterable[_Union[TopicSpace, _Mapping]]] = ..., stalled_replicas: _Optional[_Iterable[_Union[StalledReplica, _Mapping]]] = ..., blocked_keys: _Optional[_Iterable[_Union[BlockedKey, _Mapping]]] = ..., handler_conflicts: _Optional[_Iterable[_Union[_messaging_pb2.HandlerConflict, _Mapping]]] = ..., unprotected_groups: _Optional[_Iterable[_Union[UnprotectedGroup, _Mapping]]] = ..., setup: _Optional[_Union[NodeSetup, _Mapping]] = ..., load: _Optional[_Union[NodeLoad, _Mapping]] = ..., upgrade: _Optional[_Union[UpgradeStatus, _Mapping]] = ..., stalled_consumers: _Optional[_Iterable[_Union[StalledConsumers, _Mapping]]] = ..., unread_topics: _Optional[_Iterable[_Union[UnreadTopic, _Mapping]]] = ..., expiring_credentials: _Optional[_Iterable[_Union[ExpiringCredential, _Mapping]]] = ...) -> None: ...
+
+class UnreadTopic(_message.Message):
+    __slots__ = ("group", "topic", "duration_ms")
+    GROUP_FIELD_NUMBER: _ClassVar[int]
+    TOPIC_FIELD_NUMBER: _ClassVar[int]
+    DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    group: str
+    topic: str
+    duration_ms: int
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., duration_ms: _Optional[int] = ...) -> None: ...
+
+class ExpiringCredential(_message.Message):
+    __slots__ = ("user", "credential", "expires_time_ms", "used_time_ms")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    CREDENTIAL_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    USED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    credential: str
+    expires_time_ms: int
+    used_time_ms: int
+    def __init__(self, user: _Optional[str] = ..., credential: _Optional[str] = ..., expires_time_ms: _Optional[int] = ..., used_time_ms: _Optional[int] = ...) -> None: ...
 
 class UpgradeStatus(_message.Message):
     __slots__ = ("holds", "machine_version_max", "waiting_features")
@@ -2365,26 +2391,30 @@ class StalledReplica(_message.Message):
     def __init__(self, shard: _Optional[int] = ..., node: _Optional[str] = ..., duration_ms: _Optional[int] = ...) -> None: ...
 
 class BlockedKey(_message.Message):
-    __slots__ = ("topic", "transaction_id", "duration_ms")
+    __slots__ = ("topic", "transaction_id", "duration_ms", "producer_group")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     TRANSACTION_ID_FIELD_NUMBER: _ClassVar[int]
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
+    PRODUCER_GROUP_FIELD_NUMBER: _ClassVar[int]
     topic: str
     transaction_id: bytes
     duration_ms: int
-    def __init__(self, topic: _Optional[str] = ..., transaction_id: _Optional[bytes] = ..., duration_ms: _Optional[int] = ...) -> None: ...
+    producer_group: str
+    def __init__(self, topic: _Optional[str] = ..., transaction_id: _Optional[bytes] = ..., duration_ms: _Optional[int] = ..., producer_group: _Optional[str] = ...) -> None: ...
 
 class StalledConsumers(_message.Message):
-    __slots__ = ("group", "duration_ms", "topic", "error")
+    __slots__ = ("group", "duration_ms", "topic", "error", "other_topics")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     DURATION_MS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
+    OTHER_TOPICS_FIELD_NUMBER: _ClassVar[int]
     group: str
     duration_ms: int
     topic: str
     error: str
-    def __init__(self, group: _Optional[str] = ..., duration_ms: _Optional[int] = ..., topic: _Optional[str] = ..., error: _Optional[str] = ...) -> None: ...
+    other_topics: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, group: _Optional[str] = ..., duration_ms: _Optional[int] = ..., topic: _Optional[str] = ..., error: _Optional[str] = ..., other_topics: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class StalledGroup(_message.Message):
     __slots__ = ("group", "duration_ms")
@@ -2517,7 +2547,7 @@ class GatewayStatus(_message.Message):
     def __init__(self, gateway: _Optional[str] = ..., client_address: _Optional[str] = ..., http_address: _Optional[str] = ..., version: _Optional[str] = ..., uptime_ms: _Optional[int] = ..., admits_anyone: bool = ...) -> None: ...
 
 class GroupLag(_message.Message):
-    __slots__ = ("group", "topic", "messages", "age_ms", "record_bytes", "drain_ms", "not_draining", "overdue_ms")
+    __slots__ = ("group", "topic", "messages", "age_ms", "record_bytes", "drain_ms", "not_draining", "overdue_ms", "paused")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
@@ -2526,6 +2556,7 @@ class GroupLag(_message.Message):
     DRAIN_MS_FIELD_NUMBER: _ClassVar[int]
     NOT_DRAINING_FIELD_NUMBER: _ClassVar[int]
     OVERDUE_MS_FIELD_NUMBER: _ClassVar[int]
+    PAUSED_FIELD_NUMBER: _ClassVar[int]
     group: str
     topic: str
     messages: int
@@ -2534,7 +2565,8 @@ class GroupLag(_message.Message):
     drain_ms: int
     not_draining: bool
     overdue_ms: int
-    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., messages: _Optional[int] = ..., age_ms: _Optional[int] = ..., record_bytes: _Optional[int] = ..., drain_ms: _Optional[int] = ..., not_draining: bool = ..., overdue_ms: _Optional[int] = ...) -> None: ...
+    paused: bool
+    def __init__(self, group: _Optional[str] = ..., topic: _Optional[str] = ..., messages: _Optional[int] = ..., age_ms: _Optional[int] = ..., record_bytes: _Optional[int] = ..., drain_ms: _Optional[int] = ..., not_draining: bool = ..., overdue_ms: _Optional[int] = ..., paused: bool = ...) -> None: ...
 
 class DeadLetterCounts(_message.Message):
     __slots__ = ("groups",)
@@ -3055,18 +3087,20 @@ class UserKey(_message.Message):
     def __init__(self, key_id: _Optional[str] = ..., created_time_ms: _Optional[int] = ..., expires_time_ms: _Optional[int] = ...) -> None: ...
 
 class User(_message.Message):
-    __slots__ = ("name", "created_time_ms", "keys", "grants", "suspended_time_ms")
+    __slots__ = ("name", "created_time_ms", "keys", "grants", "suspended_time_ms", "expiring")
     NAME_FIELD_NUMBER: _ClassVar[int]
     CREATED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     GRANTS_FIELD_NUMBER: _ClassVar[int]
     SUSPENDED_TIME_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRING_FIELD_NUMBER: _ClassVar[int]
     name: str
     created_time_ms: int
     keys: _containers.RepeatedCompositeFieldContainer[UserKey]
     grants: _containers.RepeatedCompositeFieldContainer[Grant]
     suspended_time_ms: int
-    def __init__(self, name: _Optional[str] = ..., created_time_ms: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[UserKey, _Mapping]]] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., suspended_time_ms: _Optional[int] = ...) -> None: ...
+    expiring: _containers.RepeatedCompositeFieldContainer[ExpiringCredential]
+    def __init__(self, name: _Optional[str] = ..., created_time_ms: _Optional[int] = ..., keys: _Optional[_Iterable[_Union[UserKey, _Mapping]]] = ..., grants: _Optional[_Iterable[_Union[Grant, _Mapping]]] = ..., suspended_time_ms: _Optional[int] = ..., expiring: _Optional[_Iterable[_Union[ExpiringCredential, _Mapping]]] = ...) -> None: ...
 
 class UserReply(_message.Message):
     __slots__ = ("user",)

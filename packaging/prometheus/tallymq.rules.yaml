@@ -194,8 +194,9 @@ groups:
         annotations:
           summary: "A key of {{ $labels.topic }} is blocked by a transaction that has been in doubt for {{ $value | humanizeDuration }}."
           description: >-
-            Later messages of the key wait for its decision. `tallymq cluster health` names the transaction. Start a
-            producer of its group, or decide by hand.
+            Later messages of the key wait for its decision. `tallymq cluster health` names the transaction and the
+            cause. If no producer of its group runs, start one. Otherwise its database transaction is still open, as
+            after a sender's machine has vanished: end that session, and run `tallymq doctor DATABASE_URL`.
       - alert: TallyMQTransactionsUnanswered
         expr: max by (job, shard) (tallymq_transactions_unanswered) > 0
         for: 1m
@@ -251,11 +252,12 @@ groups:
         labels:
           severity: ticket
         annotations:
-          summary: "Group {{ $labels.group }} has due messages and consumers, but has acknowledged nothing for {{ $value | humanizeDuration }}."
+          summary: "Group {{ $labels.group }} has due messages and consumers on a topic, but has acknowledged nothing there for {{ $value | humanizeDuration }}."
           description: >-
             `tallymq group unfinished GROUP` shows the keys and their last errors. Fix the cause, then run
             `tallymq group retry GROUP`. If it shows no error, the handler is slow or its database is down: read the
             consumers' log, and run `tallymq doctor DATABASE_URL`. Consumers resume by themselves. Nothing is lost.
+            `tallymq cluster health` names the topic. docs/troubleshooting.md says how to exempt a group.
       - alert: TallyMQGroupFailing
         expr: >-
           sum by (job, group, topic) (rate(tallymq_messages_failed_total[5m]))
@@ -271,7 +273,7 @@ groups:
           description: >-
             `tallymq group unfinished GROUP` shows the keys and their last errors. Fix the cause, then run
             `tallymq group retry GROUP`. Messages without attempts left are in `tallymq dead-letter list GROUP TOPIC`.
-      # A postponed message is not overdue. Nodes before 0.8.0 export only the lag.
+      # A planned wait, a pause or a rate limit makes nothing overdue. Nodes before 0.8.0 export only the lag.
       - alert: TallyMQGroupBehind
         expr: max by (job, group, topic) (tallymq_group_overdue_seconds or tallymq_group_lag_seconds) > 900
         for: 1m
@@ -293,6 +295,16 @@ groups:
           description: >-
             Its messages are kept, also beyond their retention. Start a consumer, or delete the group if it is no longer
             used: `tallymq group delete NAME`.
+      - alert: TallyMQGroupTopicUnread
+        expr: max by (job, group, topic) (tallymq_group_topic_unread_seconds) > 300
+        for: 1m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "Group {{ $labels.group }} has consumers, but has had none on {{ $labels.topic }} for {{ $value | humanizeDuration }}."
+          description: >-
+            Its messages there are kept, also beyond their retention. Start a consumer of the topic in this group, or
+            give the topic up if the group no longer needs it: `tallymq group leave GROUP TOPIC`.
       - alert: TallyMQDeadLetters
         expr: sum by (job, group, topic) (max_over_time(tallymq_dead_letters[2m])) > 0
         for: 5m
@@ -428,6 +440,17 @@ groups:
           description: >-
             New connections fail once it has expired. Replace the file; the node reloads it. If the cluster should have
             renewed it, the node's log says why not, at `a certificate was not renewed`.
+      - alert: TallyMQCredentialExpires
+        expr: min by (job, user, kind) (tallymq_credential_expiry_timestamp_seconds) - time() < 14 * 86400
+        for: 10m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "A {{ $labels.kind }} that {{ $labels.user }} still uses expires within 14 days, or has expired."
+          description: >-
+            Its clients are rejected once it has expired. `tallymq cluster health` names it. Give them a new
+            certificate, or a key from `tallymq user add-key USER`. The alert ends when the key is deleted, or 25 hours
+            after the last use.
       - alert: TallyMQCertificateReloadFailed
         expr: max by (job, instance) (tallymq_certificate_reload_failed) > 0
         for: 5m

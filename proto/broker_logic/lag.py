@@ -24,7 +24,7 @@ class GroupLag:
     """The age of a group's oldest unfinished message on a topic, and the number and size of all unfinished ones.
 
     `drain_ms` is None if the lag is `not_draining`, or its trend is not known. `overdue_ms` is like `age_ms`, but
-    leaves out postponed messages and those behind them. Only the periodic scan sets it.
+    leaves out planned waits. Only the periodic scan sets it and `paused`.
     """
 
     age_ms: int
@@ -35,6 +35,7 @@ class GroupLag:
     drain_ms: int | None = None
     not_draining: bool = False
     overdue_ms: int | None = None
+    paused: bool = False
 
     def plus(self, queue: QueueInfo, messages: int, age_ms: int) -> GroupLag:
         """Add the lag on a queue. Its size is estimated from the queue's average, which needs no read."""

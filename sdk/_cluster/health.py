@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 from tallymq._base.dead_letter_counts import totals_by_group
 from tallymq._base.formats import counted, duration_text, size_text, time_text
+from tallymq._cluster.credentials import credential_notices
 from tallymq._cluster.damage import damaged_nodes, needs_recovery, recovery_advice
 from tallymq._cluster.lag import overdue_ms
 from tallymq._cluster.links import missing_link_texts, unlinked_peers
@@ -18,7 +19,7 @@ from tallymq._cluster.node_states import node_state_notices
 from tallymq._cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.space import contents, is_full, space_advice
-from tallymq._cluster.stalls import stall_notices
+from tallymq._cluster.stalls import stall_notices, unread_topics
 from tallymq._cluster.survey import Answer, Survey, shards_text
 from tallymq._cluster.uneven_load import uneven_load_notices
 from tallymq._cluster.upgrade import upgrade_notices
@@ -122,6 +123,7 @@ def examine(cluster_view: Survey, dead_letters: Mapping[tuple[str, str], int] | 
     health.findings.extend(_shard_times(cluster_view))
     health.findings.extend(_certificates(cluster_view, now_ms))
     health.findings.extend(_access(cluster_view))
+    health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in credential_notices(cluster_view, now_ms))
     health.findings.extend(Finding(check, NOTICE, *rest) for check, *rest in setup_notices(cluster_view, now_ms))
     health.findings.sort(key=lambda finding: finding.severity != PROBLEM)
     return health
@@ -364,7 +366,9 @@ def _transactions(cluster_view: Survey, health: Health) -> Iterator[Finding]:
     if health.oldest_in_doubt_ms > IN_DOUBT_MS_MAX:
         age = duration_text(health.oldest_in_doubt_ms)
         message = f"{_transactions_are(health.in_doubt)} in doubt, the oldest for {age}."
-        action = "Start a producer of its group, or decide by hand: `tallymq transaction list --in-doubt --older 10m`."
+        action = (
+            f"{_in_doubt_advice(cluster_view)} Or decide by hand: `tallymq transaction list --in-doubt --older 10m`."
+        )
         yield Finding("transactions", PROBLEM, "transactions", message, action)
     if earlier_epoch:
         message = f"{_transactions_are(earlier_epoch)} in doubt since before the cluster was restored or recovered."
@@ -374,6 +378,21 @@ def _transactions(cluster_view: Survey, health: Health) -> Iterator[Finding]:
         message = f"About {counted(health.unanswered, 'in-doubt transaction')} had 15 unanswered checks in a row."
         action = "Start a producer of their groups, or decide by hand: `tallymq transaction list --unanswered`."
         yield Finding("transactions", PROBLEM, "transactions", message, f"{action} {_relay_advice('GROUP')}")
+
+
+def _in_doubt_advice(cluster_view: Survey, group: str = "") -> str:
+    """Return the cause and the cure of a transaction that stays in doubt. `group` is its producer group, if known."""
+    silent = {each.group for answer in cluster_view.responding for each in answer.report.silent_producers}
+    if group in silent:
+        return f"No producer of {group} answers its checks: start one that can read its database."
+    still_open = (
+        "its database transaction is still open, as after a sender's machine has vanished, or they cannot read the "
+        "database, which their log then says. End that session in the database; `tallymq doctor DATABASE_URL` prints "
+        "the settings that do so by themselves."
+    )
+    if group or not silent:
+        return f"Producers answer its checks, but cannot tell the outcome: {still_open}"
+    return f"Start a producer of its group. If some run, {still_open}"
 
 
 def _relay_advice(group: str) -> str:
@@ -390,7 +409,8 @@ def _blocked_keys(cluster_view: Survey) -> Iterator[Finding]:
     for topic, key in {each.topic: each for each in sorted(blocked, key=lambda each: each.duration_ms)}.items():
         transaction, duration = key.transaction_id.hex(), duration_text(key.duration_ms // 1_000 * 1_000)
         message = f"A key of {topic} is blocked by transaction {transaction}, which has been in doubt for {duration}."
-        action = f"Start a producer of its group, or decide by hand: `tallymq transaction show {transaction}`."
+        advice = _in_doubt_advice(cluster_view, key.producer_group)
+        action = f"{advice} Or decide by hand: `tallymq transaction show {transaction}`."
         yield Finding("transactions", NOTICE, "transactions", message, action)
 
 
@@ -463,6 +483,9 @@ def _groups(cluster_view: Survey) -> Iterator[Finding]:
     """Report lagging groups in one finding: abandoned groups lag for ever."""
     leader = cluster_view.leader(0)
     lags = [lag for lag in leader[0].report.group_lags if overdue_ms(lag) > GROUP_BEHIND_MS_MAX] if leader else []
+    # An unread topic has its own finding, with the true cause.
+    unread = {(each.group, each.topic) for each in unread_topics(cluster_view)}
+    lags = [lag for lag in lags if (lag.group, lag.topic) not in unread]
     if lags:
         first = max(lags, key=overdue_ms)
         others = f" Others that are behind: {len(lags) - 1:,}." if len(lags) > 1 else ""

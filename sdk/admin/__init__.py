@@ -17,7 +17,7 @@ Internally, `_calls` runs a method, `_reading` turns a reply into a result, `_no
 
 from tallymq._cluster.health import Finding
 from tallymq._cluster.zones import ZoneLoss
-from tallymq.admin.access import AccessKey, AuthStatus, Grant, PermissionCheck, User, UserKey
+from tallymq.admin.access import AccessKey, AuthStatus, ExpiringCredential, Grant, PermissionCheck, User, UserKey
 from tallymq.admin.audit import AuditRecord
 from tallymq.admin.backups import Backup, BackupPruning, BackupRun
 from tallymq.admin.browsing import StoredMessage
@@ -122,6 +122,7 @@ __all__ = [
     "DeadLetterPositions",
     "DeadLetterTrim",
     "DelayedMessage",
+    "ExpiringCredential",
     "Finding",
     "Flows",
     "Gateway",

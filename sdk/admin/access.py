@@ -128,6 +128,25 @@ class UserKey:
 
 
 @result
+class ExpiringCredential:
+    """An access key or a client certificate that expires within 14 days, and was in use within the last 25 hours.
+
+    Attributes:
+        credential: The id of the key, or "certificate".
+        expires_time: When it stops working.
+        used_time: When it was last seen in use.
+
+    Example:
+        for each in tally.admin.describe_user("billing").expiring:
+            print(each.credential, each.expires_time)
+    """
+
+    credential: str
+    expires_time: datetime
+    used_time: datetime
+
+
+@result
 class User:
     """A principal that has access keys or grants.
 
@@ -137,6 +156,7 @@ class User:
         keys: Its keys, oldest first.
         grants: Its grants.
         suspended_time: Since when it is suspended; None if it is not.
+        expiring: Its keys and certificates that are in use although they expire soon. A server before 0.9.0 names none.
 
     Example:
         for user in tally.admin.list_users():
@@ -148,6 +168,7 @@ class User:
     keys: tuple[UserKey, ...]
     grants: tuple[Grant, ...]
     suspended_time: datetime | None
+    expiring: tuple[ExpiringCredential, ...] = ()
 
 
 @result

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import time
+
 import click
 
+from tallymq._cluster.credentials import expiry_texts
 from tallymq.admin import AccessKey, User
+from tallymq.cli import printer
 from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run
 from tallymq.cli.printer import Column, item_of
 from tallymq.cli.values import duration, length, valid_text
@@ -15,6 +19,7 @@ USER_COLUMNS = (
     Column("KEYS", "key_ids"),
     Column("GRANTS", "grant_count", right=True),
     Column("SUSPENDED", "suspended_time"),
+    Column("EXPIRES", "expires_time"),
 )
 KEY_COLUMNS = (Column("KEY", "key_id"), Column("CREATED", "created_time"), Column("EXPIRES", "expires_time"))
 GRANT_COLUMNS = (Column("PERMISSION", "permission"), Column("ON", "kind"), Column("NAME", "pattern"))
@@ -51,6 +56,31 @@ def _print_user(run: Run, found: User) -> None:
     )
     run.printer.section(item["keys"], KEY_COLUMNS, "No keys.")
     run.printer.section(item["grants"], GRANT_COLUMNS, "No grants.")
+    _warn_of_expiry(run, found)
+
+
+def _warn_of_expiry(run: Run, found: User) -> None:
+    for use in found.expiring:
+        times_ms = (
+            round(each * 1_000) for each in (use.expires_time.timestamp(), use.used_time.timestamp(), time.time())
+        )
+        message, action = expiry_texts(found.name, use.credential, *times_ms)
+        run.printer.flush()
+        run.printer.say(printer.show(f"Warning: {message} {action}"))
+
+
+def _list_item(found: User) -> dict[str, object]:
+    item = item_of(found)
+    # The times are in one format and zone, so their order is that of their texts.
+    expiries = [each["expires_time"] for each in (*item["keys"], *item["expiring"]) if each["expires_time"]]
+    return {
+        "name": found.name,
+        "key_ids": [key.key_id for key in found.keys],
+        "grant_count": len(found.grants),
+        "suspended_time": item["suspended_time"],
+        "expires_time": min(expiries, default=None),
+        "expiring": item["expiring"],
+    }
 
 
 @click.group(cls=Group, examples=("tallymq user create billing", "tallymq user add-key billing"))
@@ -76,17 +106,14 @@ def create(run: Run, name: str, signing: bool, expires_ms: int | None) -> None:
 @user.command("list", examples=("tallymq user list",))
 @pass_run
 def list_users(run: Run) -> None:
-    """List the users, and the certificates and token subjects that have grants."""
-    items = [
-        {
-            "name": each.name,
-            "key_ids": [key.key_id for key in each.keys],
-            "grant_count": len(each.grants),
-            "suspended_time": item_of(each)["suspended_time"],
-        }
-        for each in run.reader.list_users()
-    ]
-    run.printer.list(items, USER_COLUMNS, "No users that you may manage.")
+    """List the users, and the certificates and token subjects that have grants.
+
+    EXPIRES is when the first of a user's keys does. A key or certificate that is in use gets a warning 14 days before.
+    """
+    users = run.reader.list_users()
+    run.printer.list([*map(_list_item, users)], USER_COLUMNS, "No users that you may manage.")
+    for each in users:
+        _warn_of_expiry(run, each)
 
 
 @user.command(examples=("tallymq user show billing",))

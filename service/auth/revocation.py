@@ -40,18 +40,20 @@ class Revocations(Struct, frozen=True):
             names, key = common_names(certificate.subject), key_digest_of(certificate.public_key())
         except UNREADABLE:
             return False
-        return any(self.covers(name, issue_time_ms(der)) and self.names[name].key_digest != key for name in names)
+        issued_ms, _ = validity_ms(der)
+        return any(self.covers(name, issued_ms) and self.names[name].key_digest != key for name in names)
 
 
 @lru_cache(1_024)
-def issue_time_ms(encoded: bytes) -> int:
-    """Return when a PEM or DER certificate was issued, in Unix milliseconds, or 0 if it cannot be read."""
+def validity_ms(encoded: bytes) -> tuple[int, int]:
+    """Return when a PEM or DER certificate was issued and expires, in Unix milliseconds; zeros if it is unreadable."""
     load = x509.load_pem_x509_certificate if encoded.startswith(b"-----") else x509.load_der_x509_certificate
     try:
         certificate = load(encoded)
         not_before, not_after = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     except UNREADABLE:
-        return 0
+        return 0, 0
     # The cluster and `tallymq certs` backdate their certificates, which then last for whole days plus that slack.
     is_backdated = (not_after - not_before) % timedelta(days=1) == CLOCK_SLACK
-    return max(int((not_before + CLOCK_SLACK if is_backdated else not_before).timestamp() * 1_000), 0)
+    issued = not_before + CLOCK_SLACK if is_backdated else not_before
+    return max(int(issued.timestamp() * 1_000), 0), int(not_after.timestamp() * 1_000)

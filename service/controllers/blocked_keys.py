@@ -60,7 +60,7 @@ class BlockedKeys:
                 is_oldest = half.topic not in by_topic or age_ms > by_topic[half.topic].duration_ms
                 if is_oldest and (record := blocking_record(shard.view, half)) is not None:
                     transaction_id = encode_id(half.instance, half.sequence, half.first_position + record)
-                    by_topic[half.topic] = BlockedKey(half.topic, transaction_id, age_ms)
+                    by_topic[half.topic] = BlockedKey(half.topic, transaction_id, age_ms, half.producer_group)
                 await self._cluster.query_slice.pause()
 
     def _samples(self) -> Samples:

@@ -1,100 +1,163 @@
-"""Finds the groups that have due messages and consumers, but acknowledge nothing.
+"""Finds the topics on which a group with consumers does nothing: it acknowledges nothing there, or does not read them.
 
-It runs on the metadata leader, on the result of the last lag scan. The metrics and the node's report read `found`.
+Each topic is judged by itself, because the handlers of a service share its group. The scan runs on the metadata leader,
+on the result of the last lag scan. The metrics and the node's report read `found` and `unread`.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from heapq import nlargest
 
 import structlog
 
 from tallymq.service.controllers.stalled_groups import ABSENT_MS_MIN, ANSWER_S, INTERVAL_MS, SHOWN_MAX
 from tallymq.service.core.access.authorizer import SYSTEM
-from tallymq.service.core.admin.cluster.nodes import StalledConsumers
+from tallymq.service.core.admin.cluster.nodes import StalledConsumers, UnreadTopic
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.overdue import OverdueGroup
+from tallymq.service.core.admin.groups.rate_limits import HOUR_MS
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.leases import Leases
+from tallymq.service.core.consume.leases import Leases, TopicActivity
 from tallymq.service.core.consume.presence import Usage
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.messaging import Messaging
-from tallymq.service.observability.metrics import Metrics, Samples
+from tallymq.service.observability.metrics import Metrics
+from tallymq.service.observability.traffic import Pair
+from tallymq.txn.consumption.group import on_topic
 from tallymq.txn.consumption.group_options import is_paused, options_of
+from tallymq.txn.model.answers import GroupInfo
 from tallymq.txn.queries import lookup
 
 STALLED_MS_MIN = 60_000
-HOUR_MS = 3_600_000
 
 log = structlog.get_logger("tallymq.service.controllers.stalled_consumers")
 
 
 class StalledConsumerScan:
-    """Asks every node about the consumers and the acknowledgements of the groups that have overdue messages."""
+    """Asks every node about the consumers and the acknowledgements of the groups that lag."""
 
     def __init__(self, cluster: Cluster, lags: GroupLags, router: Router, metrics: Metrics) -> None:
         self._cluster = cluster
         self._lags = lags
         self._router = router
         self.alarm = Alarm(cluster.now_ms, self.scan, log)
-        self._excused_ms: dict[str, int] = {}
-        """When each lagging group was last seen paused or without consumers. It cannot have stalled for longer."""
+        self._excused_ms: dict[Pair, int] = {}
+        """When each lagging pair was last seen paused or without consumers. It cannot have stalled for longer."""
+        self._unread_ms: dict[Pair, int] = {}
+        """Since when each lagging pair has had no consumer."""
         self.found: list[StalledConsumers] = []
-        text = "How long a group with due messages and consumers has acknowledged nothing"
-        metrics.gauge("tallymq_group_stalled_seconds", text, self._samples)
+        self.unread: list[UnreadTopic] = []
+        metrics.gauge(
+            "tallymq_group_stalled_seconds",
+            "How long a group with due messages and consumers has acknowledged nothing",
+            lambda: [({"group": each.group}, each.duration_ms / 1_000) for each in self.found],
+        )
+        metrics.gauge(
+            "tallymq_group_topic_unread_seconds",
+            "How long a group with consumers has had none on a topic with unfinished messages",
+            lambda: [({"group": each.group, "topic": each.topic}, each.duration_ms / 1_000) for each in self.unread],
+        )
 
     async def scan(self) -> None:
         """Scan once."""
-        by_group: dict[str, list[OverdueGroup]] = {}
-        for each in self._lags.overdue:
-            if each.overdue_ms:
-                by_group.setdefault(each.group, []).append(each)
-        idle_ms = await self._idle_ms([*by_group]) if by_group else {}
+        lagging = {(each.group, each.topic): each for each in self._lags.overdue}
+        usages, activities = await self._ask_all([*lagging]) if lagging else ([], {})
         now_ms = self._cluster.now_ms()
-        self._excused_ms = {group: ms for group, ms in self._excused_ms.items() if group in by_group}
-        found = []
-        for group, topics in by_group.items():
-            active, spacing_ms = self._active(group, topics)
-            if group not in idle_ms or not active:
-                self._excused_ms[group] = now_ms
-                continue
-            duration_ms = min(idle_ms[group], active[0].overdue_ms, now_ms - self._excused_ms.get(group, -HOUR_MS))
-            if duration_ms >= STALLED_MS_MIN + spacing_ms:
-                named = next((each for each in active if each.error), active[0])
-                found.append(StalledConsumers(group, duration_ms, named.topic, named.error))
-        self.found = sorted(found, key=lambda each: -each.duration_ms)[:SHOWN_MAX]
+        present = {group for usage in usages for group, ms in usage.idle_ms.items() if ms <= ABSENT_MS_MIN}
+        self._unread_ms = {
+            pair: self._unread_ms.get(pair, now_ms - activity.since_consumer_ms)
+            for pair, activity in activities.items()
+            if activity.since_consumer_ms > ABSENT_MS_MIN
+        }
+        self._excused_ms = {pair: ms for pair, ms in self._excused_ms.items() if pair in lagging}
+        stalled, unread = [], []
+        for pair, lag in lagging.items():
+            group = lookup.group(self._cluster.metadata.view, lag.group)
+            if group is None or lag.group not in present:
+                # `stalled_groups` reports a group without any consumer.
+                self._excused_ms[pair] = now_ms
+            elif pair in self._unread_ms:
+                self._excused_ms[pair] = now_ms
+                duration_ms = now_ms - self._unread_ms[pair]
+                # A consumer that was still there after the lag scan may have caught up.
+                is_lag_current = duration_ms >= self._cluster.metadata.clock_ms - self._lags.scanned_ms
+                if is_lag_current and duration_ms >= _patience_ms(group, lag.topic):
+                    unread.append(UnreadTopic(lag.group, lag.topic, duration_ms))
+            elif is_paused(group, lag.topic):
+                self._excused_ms[pair] = now_ms
+            elif stall := self._stall(group, lag, activities[pair], now_ms):
+                stalled.append(stall)
+        self.found = _one_for_each_group(stalled)
+        self.unread = nlargest(SHOWN_MAX, unread, key=lambda each: each.duration_ms)
         self.alarm.set_due(now_ms + INTERVAL_MS)
 
-    def _active(self, group: str, topics: list[OverdueGroup]) -> tuple[list[OverdueGroup], int]:
-        """Return the topics on which a group is not paused, and the longest pause that a rate limit causes there."""
-        info = lookup.group(self._cluster.metadata.view, group)
-        if info is None:
-            return [], 0
-        active = [each for each in topics if not is_paused(info, each.topic)]
-        rates = [options_of(info, topic).max_rate_per_hour for topic in ("", *(each.topic for each in active))]
-        return active, max((HOUR_MS // rate for rate in rates if rate), default=0)
+    def _stall(
+        self, group: GroupInfo, lag: OverdueGroup, activity: TopicActivity, now_ms: int
+    ) -> StalledConsumers | None:
+        """Return the stall on a topic that has consumers and is not paused, if there is one."""
+        unexcused_ms = now_ms - self._excused_ms.get((lag.group, lag.topic), -HOUR_MS)
+        duration_ms = min(activity.since_acknowledgement_ms, max(lag.overdue_ms, lag.throttled_ms), unexcused_ms)
+        # A handler that fails is not merely slow, however long its lease is.
+        patience_ms = STALLED_MS_MIN if lag.error else _patience_ms(group, lag.topic)
+        if duration_ms < patience_ms + _spacing_ms(group, lag.topic):
+            return None
+        return StalledConsumers(lag.group, duration_ms, lag.topic, lag.error)
 
-    async def _idle_ms(self, groups: list[str]) -> dict[str, int]:
-        """Return for how long those of the groups that have consumers have acknowledged nothing on any node."""
+    async def _ask_all(self, pairs: list[Pair]) -> tuple[list[Usage], Mapping[Pair, TopicActivity]]:
+        """Return each node's usage of the groups, and each pair's latest activity on any node."""
         metadata = self._cluster.metadata
         nodes = sorted({self._cluster.node, *metadata.voters, *metadata.learners})
-        replies = await asyncio.gather(*(self._ask(node, groups) for node in nodes))
+        replies = await asyncio.gather(*(self._ask(node, pairs) for node in nodes))
         if any(isinstance(each, Refused) and each.name == Error.UPGRADE_UNFINISHED for each in replies):
-            # An older node may get the acknowledgements, and cannot say so. The shards of one that is down move away.
-            return {}
+            # A node before 0.8.0 may get the acknowledgements, and cannot say so. The shards of one that is down move.
+            return [], {}
         answers = [each for each in replies if not isinstance(each, Refused)]
-        present = {group for usage, _ in answers for group, ms in usage.idle_ms.items() if ms <= ABSENT_MS_MIN}
-        return {group: min(idle_ms[group] for _, idle_ms in answers) for group in present}
+        latest = {
+            pair: TopicActivity(
+                min(activities[number].since_consumer_ms for _, activities in answers),
+                min(activities[number].since_acknowledgement_ms for _, activities in answers),
+            )
+            for number, pair in enumerate(pairs if answers else ())
+        }
+        return [usage for usage, _ in answers], latest
 
-    async def _ask(self, node: str, groups: list[str]) -> tuple[Usage, dict[str, int]] | Refused:
+    async def _ask(self, node: str, pairs: list[Pair]) -> tuple[Usage, list[TopicActivity]] | Refused:
         call = self._router.at(node, ANSWER_S)
+        groups = sorted({group for group, _ in pairs})
         try:
             usage = await call(Messaging.group_usage, SYSTEM, groups)
-            return usage, await call(Leases.since_acknowledgement_ms, SYSTEM, groups)
+            try:
+                return usage, await call(Leases.topic_activity, SYSTEM, pairs)
+            except Refused as refused:
+                if refused.name != Error.UPGRADE_UNFINISHED:
+                    raise
+            # A node of 0.8.0 knows only whole groups, so what a group does there counts for each of its topics.
+            idle_ms = await call(Leases.since_acknowledgement_ms, SYSTEM, groups)
         except Refused as refused:
             return refused
+        return usage, [TopicActivity(usage.absent_ms(group), idle_ms[group]) for group, _ in pairs]
 
-    def _samples(self) -> Samples:
-        return [({"group": each.group}, each.duration_ms / 1_000) for each in self.found]
+
+def _patience_ms(group: GroupInfo, topic: str) -> int:
+    """Return how long a handler may show no sign of progress. A group states with its lease that it needs longer."""
+    return max(STALLED_MS_MIN, on_topic(group, topic).lease_ms)
+
+
+def _spacing_ms(group: GroupInfo, topic: str) -> int:
+    """Return the longest pause between two messages that a rate limit causes."""
+    rates = [options_of(group, scope).max_rate_per_hour for scope in ("", topic)]
+    return max((HOUR_MS // rate for rate in rates if rate), default=0)
+
+
+def _one_for_each_group(stalled: Sequence[StalledConsumers]) -> list[StalledConsumers]:
+    """Return the longest stall of each group, preferably one with an error, which names the group's other stalls."""
+    by_group: dict[str, list[StalledConsumers]] = {}
+    for each in sorted(stalled, key=lambda each: (not each.error, -each.duration_ms)):
+        by_group.setdefault(each.group, []).append(each)
+    named = [replace(first, other_topics=[each.topic for each in rest]) for first, *rest in by_group.values()]
+    return nlargest(SHOWN_MAX, named, key=lambda each: each.duration_ms)

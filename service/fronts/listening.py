@@ -9,7 +9,7 @@ import ssl
 from typing import Any
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
-from tallymq.service.auth.revocation import issue_time_ms
+from tallymq.service.auth.revocation import validity_ms
 from tallymq.service.config.addresses import is_ip, listening_keys
 from tallymq.service.config.settings import Address, ServerSettings, SettingsError
 from tallymq.service.core.errors import Error, Refused
@@ -96,4 +96,4 @@ def certified_caller(source: str, tls: ssl.SSLObject | None) -> Caller:
     names = (value for part in certificate.get("subject", ()) for key, value in part if key == "commonName")
     name = next(names, "")
     check_text(name, 0, PRINCIPAL_BYTES_MAX, "the common name of the client's certificate")
-    return Caller(source, True, name, issue_time_ms(tls.getpeercert(binary_form=True) or b""))
+    return Caller(source, True, name, *validity_ms(tls.getpeercert(binary_form=True) or b""))

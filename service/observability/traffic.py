@@ -58,15 +58,23 @@ class PairCounter:
 
     def idle_s(self, groups: Sequence[str], now_s: float) -> dict[str, float]:
         """Return for how long each group has certainly had no message counted."""
-        _, before = self._snapshots[-1]
-        idle_s = dict.fromkeys(groups, min(now_s - self._started_s, IDLE_S_MAX))
-        for pair, count in self.counts.items():
-            pair_s = now_s - self._active_s[pair] if count == before.get(pair) else 0.0
+        idle_s = dict.fromkeys(groups, self._own_idle_s(OTHERS, now_s))
+        for pair in self.counts:
             group, _ = pair
-            # Any group may be among the pairs beyond the limit.
-            for each in groups if pair == OTHERS else idle_s.keys() & {group}:
-                idle_s[each] = min(idle_s[each], pair_s)
+            if group in idle_s:
+                idle_s[group] = min(idle_s[group], self._own_idle_s(pair, now_s))
         return idle_s
+
+    def pair_idle_s(self, pair: Pair, now_s: float) -> float:
+        """Like `idle_s`, for a group on one topic."""
+        # It may be, or may have been, among the pairs beyond the limit.
+        return min(self._own_idle_s(pair, now_s), self._own_idle_s(OTHERS, now_s))
+
+    def _own_idle_s(self, pair: Pair, now_s: float) -> float:
+        if pair not in self.counts:
+            return min(now_s - self._started_s, IDLE_S_MAX)
+        _, before = self._snapshots[-1]
+        return now_s - self._active_s[pair] if self.counts[pair] == before.get(pair) else 0.0
 
     def rates(self, now_s: float) -> dict[Pair, int]:
         """Return the recent messages per minute of each remembered pair."""

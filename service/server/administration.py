@@ -86,7 +86,7 @@ class Administration:
         add(DelayedAdmin(cluster, authorizer))
         add(TraceAdmin(cluster, authorizer, pools))
         add(TransactionAdmin(cluster, authorizer, checks))
-        add(AccessAdmin(cluster, authorizer, open_secrets(settings)))
+        add(AccessAdmin(cluster, authorizer, open_secrets(settings), sources.expiring_credentials))
         add(AuditAdmin(cluster, authorizer, settings.audit_kept_ms))
         add(ZoneAdmin(cluster, setups.configured_zones, self.membership.signer_warning, is_standalone=is_standalone))
         add(UpgradeAdmin(cluster))

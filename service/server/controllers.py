@@ -167,4 +167,5 @@ class Monitors:
             self.group_lags.unprotected,
             node_load(self.monitor.samples, self._loop_lags.median_s, self.monitor.flows, self._find_topic),
             self.stalled_consumers.found,
+            self.stalled_consumers.unread,
         )

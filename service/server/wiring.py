@@ -12,6 +12,7 @@ from tallymq.service.auth.authority import Authority
 from tallymq.service.auth.reloading import Reloader
 from tallymq.service.bootstrap.peer_setups import PeerSetups
 from tallymq.service.config.settings import ServerSettings
+from tallymq.service.controllers.expiring_credentials import ExpiringCredentials
 from tallymq.service.controllers.quotas import Exchange
 from tallymq.service.core.admin.cluster.connections import ConnectionAdmin
 from tallymq.service.core.admin.cluster.erasure import ErasureAdmin
@@ -109,6 +110,7 @@ class Parts:
         links.link_cut.subscribe(self.nodes.node_drain.alarm.ring)
         events.metadata_changed.subscribe(lambda _: links.alarm.ring())
         self.monitors = Monitors(cluster, settings, core, data, self.shards)
+        self.expiring_credentials = self._build_connections(metrics)
         self.admin = self._build_admin(settings, reloader, authority)
         accounts = self.admin.tenants.accounts
         add_tenant_gauges(metrics, cluster, accounts.tenants)
@@ -139,6 +141,7 @@ class Parts:
             self.nodes.components,
             Step(self._follow_layout),
             self.monitors.components,
+            self.expiring_credentials.alarm,
             self.features,
         )
 
@@ -179,9 +182,16 @@ class Parts:
         self.events.peer_disconnected.subscribe(lambda _: core.route_feed.wake())
         return broker, core
 
+    def _build_connections(self, metrics: Metrics) -> ExpiringCredentials:
+        """Build what looks at the clients of this node, of its gateways and of the other nodes."""
+        clients = self.core.clients
+        connections = ConnectionAdmin(self.cluster, clients, RemoteClients(self.rpc, self.gateways.links))
+        self.broker.dispatcher.add(connections)
+        self.access.verifier.expiring_login.subscribe(clients.note_login)
+        return ExpiringCredentials(self.cluster, self.access.authorizer, connections, metrics)
+
     def _build_admin(self, settings: ServerSettings, reloader: Reloader, authority: Authority | None) -> Administration:
         cluster, data, monitors, dispatcher = self.cluster, self.data, self.monitors, self.broker.dispatcher
-        dispatcher.add(ConnectionAdmin(cluster, self.core.clients, RemoteClients(self.rpc, self.gateways.links)))
         dispatcher.add(ErasureAdmin(cluster, self.core.forwarding.at, self.shards.retention))
         dispatcher.add(MonitoringAdmin(cluster.node, settings.data, monitors.monitor.samples, monitors.monitor.flows))
         sources = ReportSources(
@@ -190,6 +200,7 @@ class Parts:
             warnings=monitors.warnings,
             expiry_ms=reloader.expiry_ms,
             setups=Setups(cluster, settings, reloader),
+            expiring_credentials=self.expiring_credentials.found,
         )
         setups = PeerSetups(cluster, sources.setups, self.rpc)
         used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, setups

@@ -384,6 +384,60 @@ def test_a_group_that_acknowledges_nothing_is_a_notice_with_its_last_error() -> 
     assert "its database is down" in silent.action
 
 
+def test_an_unread_topic_is_a_notice_with_both_cures_that_blames_no_handler() -> None:
+    whole = well()
+    whole.answers[0].report.unread_topics.add(group="shop", topic="clicks", duration_ms=3_600_000)
+    whole.answers[0].report.group_lags.add(group="shop", topic="clicks", messages=9, age_ms=3_600_000)
+
+    (finding,) = examine(whole, {}, NOW_MS).findings
+
+    assert finding.message.startswith("Group shop has consumers, but has had none on clicks for 1h.")
+    assert finding.action.startswith("Start a consumer of clicks")
+    assert "`tallymq group leave shop clicks`" in finding.action
+
+
+@pytest.mark.parametrize(("hours", "notices"), [(23, 0), (25, 1)])
+def test_a_pause_is_named_once_it_has_kept_a_message_for_a_day(hours, notices) -> None:
+    whole = well()
+    lags = whole.answers[0].report.group_lags
+    lags.add(group="bank", topic="t", messages=1, age_ms=hours * 3_600_000, overdue_ms=0, paused=True)
+    assert ["is paused" in each.message for each in examine(whole, {}, NOW_MS).findings] == [True] * notices
+
+
+@pytest.mark.parametrize(
+    ("group", "silent", "advice"),
+    [
+        ("shop", "shop", "No producer of shop answers"),
+        ("shop", "mail", "Producers answer its checks"),
+        ("", "", "Producers answer its checks"),
+        ("", "mail", "Start a producer of its group. If some run, its database transaction is still open"),
+    ],
+)
+def test_a_blocked_key_is_blamed_on_missing_producers_only_if_none_answers(group, silent, advice) -> None:
+    whole = well()
+    whole.answers[0].report.blocked_keys.add(topic="t", transaction_id=b"1", duration_ms=61_000, producer_group=group)
+    if silent:
+        whole.answers[1].report.silent_producers.add(group=silent, duration_ms=50_000)
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert finding.action.startswith(advice)
+
+
+def test_a_credential_that_expires_soon_is_one_notice_however_many_nodes_saw_it() -> None:
+    whole = well()
+    for used_ms, answer in enumerate(whole.answers, start=1):
+        for credential, expires_ms in (("TMQ1", NOW_MS + 1), ("certificate", NOW_MS)):
+            uses = answer.report.expiring_credentials
+            uses.add(user="shop", credential=credential, expires_time_ms=expires_ms, used_time_ms=used_ms)
+
+    health = examine(whole, {}, NOW_MS)
+
+    certificate, key = health.findings
+    assert health.is_healthy
+    assert (certificate.check, "of shop expired at" in certificate.message) == ("certificates", True)
+    assert (key.check, key.message.endswith("00:00:00.003Z.")) == ("access", True)
+    assert "`tallymq user delete-key shop TMQ1`" in key.action
+
+
 def test_a_group_whose_old_messages_are_postponed_is_not_behind() -> None:
     whole = well()
     whole.answers[0].report.group_lags.add(group="bank", topic="t", messages=1, age_ms=86_400_000, overdue_ms=0)

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from tallymq.txn.consumption import growth
-from tallymq.txn.consumption.group import present
+from tallymq.txn.consumption.group import backoff_ms, on_topic, present
 from tallymq.txn.consumption.in_flight import entries_at, overlapping
 from tallymq.txn.consumption.key_lock import key_hashes_at
 from tallymq.txn.consumption.retry_now import is_due_later
@@ -19,7 +19,7 @@ from tallymq.txn.messages.queue import find_by_id, offset_at
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft, reading
 from tallymq.txn.model.outcomes import Rejection
-from tallymq.txn.model.state import CursorState, InFlightRange, Mark, QueueEntry, QueueState
+from tallymq.txn.model.state import CursorState, GroupState, InFlightRange, Mark, QueueEntry, QueueState
 from tallymq.txn.model.types import View
 from tallymq.txn.queries.stored import bit_of, offset_of, records_of
 
@@ -27,6 +27,8 @@ RANGES_MAX = 512
 """The most in-flight ranges, or locked keys, that one read passes."""
 SAMPLED = 16
 """How many of the oldest ranges, and of those that are due soonest, `overdue` looks at first."""
+CLOCK_SLACK_MS = 5_000
+"""How far a replica's clock may be behind the time of its last entry, when a retry is compared with the backoff."""
 
 
 class Head(NamedTuple):
@@ -46,8 +48,11 @@ class Overdue(NamedTuple):
 class Unfinished:
     """A group's state on a queue. It is valid until the view changes."""
 
-    def __init__(self, draft: Draft, cursor_id: bytes, cursor: CursorState, queue: QueueState) -> None:
+    def __init__(
+        self, draft: Draft, group: GroupState | None, cursor_id: bytes, cursor: CursorState, queue: QueueState
+    ) -> None:
         self._draft = draft
+        self._group = group
         self._cursor_id = cursor_id
         self._queue_id = cursor_id[keys.QUEUE_ID]
         self._cursor = cursor
@@ -177,11 +182,11 @@ class Unfinished:
         return None
 
     def overdue(self, now_ms: int) -> Overdue | None:
-        """Return what is overdue, or None if all that is unfinished is postponed or waits behind a postponed message.
+        """Return what is overdue, or None if all that is unfinished is in a planned wait, or behind such a message.
 
         A message is overdue from when it became visible, or from the end of its postponement.
         """
-        due = [each for each in self._sample() if not (each.is_postponed and each.due_ms > now_ms)]
+        due = [each for each in self._sample(now_ms) if not self._is_planned(each, now_ms)]
         times = [*map(self._overdue_since_ms, due)]
         first_new = self._first_new()
         # An added queue waits for its ancestors, which answer for themselves.
@@ -193,29 +198,38 @@ class Unfinished:
         error = next((each.reason for each in due if each.reason), "")
         return Overdue(min(times), error) if times else None
 
+    def _is_planned(self, in_flight: InFlightRange, now_ms: int) -> bool:
+        """Return whether a range waits for a time that its handler has chosen."""
+        if in_flight.is_postponed:
+            return in_flight.due_ms > now_ms
+        if in_flight.lease or self._group is None:
+            return False
+        # The state does not say who chose a retry's delay. But no backoff ends this late, so it was the handler.
+        longest_ms = backoff_ms(on_topic(self._group, self._cursor.topic), in_flight.attempt)
+        return in_flight.due_ms > now_ms + longest_ms + CLOCK_SLACK_MS
+
+    def _is_active(self, in_flight: InFlightRange, now_ms: int) -> bool:
+        """Return whether a range is neither blocked by key locks, nor postponed, nor in a planned retry."""
+        return in_flight.due_ms != 0 and not in_flight.is_postponed and not self._is_planned(in_flight, now_ms)
+
     def _overdue_since_ms(self, in_flight: InFlightRange) -> int:
         if in_flight.is_postponed:
             return in_flight.due_ms
         return max(in_flight.postponed_until_ms, self.entry(in_flight.first_offset).visible_ms)
 
-    def _sample(self) -> list[InFlightRange]:
-        """Return some ranges with heads: the oldest that are not postponed, and those that are due soonest."""
+    def _sample(self, now_ms: int) -> list[InFlightRange]:
+        """Return some ranges with heads: the oldest that are active, and those that are due soonest."""
         cursor = self._cursor
         if cursor.clearing_from or not (cursor.leased or cursor.waiting):
             return []
         ranges, resume = self._ranges(0, SAMPLED)
-        if resume is not None and not any(map(_is_active, ranges)):
+        if resume is not None and not any(self._is_active(each, now_ms) for each in ranges):
             holders = self._lock_holders() if self._has_locks and cursor.behind > RANGES_MAX else None
             ranges = self._ranges(0, RANGES_MAX)[0] if holders is None else [*map(self._range_at, holders)]
         waiting = keys.WAITING + self._cursor_id
         soonest = self._draft.range(waiting, keys.end_of(waiting), SAMPLED, Mark)
-        oldest = islice(filter(_is_active, ranges), SAMPLED)
+        oldest = islice((each for each in ranges if self._is_active(each, now_ms)), SAMPLED)
         return [*oldest, *(self._range_at(keys.offset_in(key)) for key, _ in soonest)]
-
-
-def _is_active(in_flight: InFlightRange) -> bool:
-    """Return whether a range is neither blocked by key locks nor postponed."""
-    return in_flight.due_ms != 0 and not in_flight.is_postponed
 
 
 def unfinished(view: View, group: str, topic: str, topic_id: int, number: int) -> Unfinished | None:
@@ -228,4 +242,5 @@ def unfinished(view: View, group: str, topic: str, topic_id: int, number: int) -
     no_group = 0
     cursor_id = keys.cursor_id_of(topic_id, number, no_group if isinstance(state, Rejection) else state.number)
     cursor = draft.get(keys.cursor_key(cursor_id), CursorState)
-    return Unfinished(draft, cursor_id, cursor or CursorState(group, topic, queue.first_offset), queue)
+    settings = None if isinstance(state, Rejection) else state
+    return Unfinished(draft, settings, cursor_id, cursor or CursorState(group, topic, queue.first_offset), queue)

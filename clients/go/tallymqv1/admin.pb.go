@@ -13118,11 +13118,16 @@ type NodeReport struct {
 	Load *NodeLoad `protobuf:"bytes,61,opt,name=load,proto3" json:"load,omitempty"`
 	// Its view of an upgrade. Absent before 0.8.0.
 	Upgrade *UpgradeStatus `protobuf:"bytes,62,opt,name=upgrade,proto3" json:"upgrade,omitempty"`
-	// Only from the leader of shard 0: the groups that have due messages and consumers, but have acknowledged nothing
-	// for a minute, longest first. [0 to 100 elements]
+	// Only from the leader of shard 0: the groups that have due messages and consumers on a topic, but have acknowledged
+	// nothing there for a minute, longest first. [0 to 100 elements]
 	StalledConsumers []*StalledConsumers `protobuf:"bytes,63,rep,name=stalled_consumers,json=stalledConsumers,proto3" json:"stalled_consumers,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// Only from the leader of shard 0: the topics with unfinished messages that a group with consumers has not read for a
+	// minute, longest first. [0 to 100 elements]
+	UnreadTopics []*UnreadTopic `protobuf:"bytes,64,rep,name=unread_topics,json=unreadTopics,proto3" json:"unread_topics,omitempty"`
+	// Those that it or its gateways have seen in use, soonest expiry first. [0 to 100 elements]
+	ExpiringCredentials []*ExpiringCredential `protobuf:"bytes,65,rep,name=expiring_credentials,json=expiringCredentials,proto3" json:"expiring_credentials,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -13393,6 +13398,157 @@ func (x *NodeReport) GetStalledConsumers() []*StalledConsumers {
 	return nil
 }
 
+func (x *NodeReport) GetUnreadTopics() []*UnreadTopic {
+	if x != nil {
+		return x.UnreadTopics
+	}
+	return nil
+}
+
+func (x *NodeReport) GetExpiringCredentials() []*ExpiringCredential {
+	if x != nil {
+		return x.ExpiringCredentials
+	}
+	return nil
+}
+
+// A topic with unfinished messages of a group whose consumers all read other topics.
+type UnreadTopic struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group. [name, 1 to 255 bytes]
+	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Name of the topic. [name, 1 to 255 bytes]
+	Topic string `protobuf:"bytes,2,opt,name=topic,proto3" json:"topic,omitempty"`
+	// For how long, at least. [ms, 0 to 2^63 - 1]
+	DurationMs    uint64 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UnreadTopic) Reset() {
+	*x = UnreadTopic{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UnreadTopic) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UnreadTopic) ProtoMessage() {}
+
+func (x *UnreadTopic) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UnreadTopic.ProtoReflect.Descriptor instead.
+func (*UnreadTopic) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+}
+
+func (x *UnreadTopic) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *UnreadTopic) GetTopic() string {
+	if x != nil {
+		return x.Topic
+	}
+	return ""
+}
+
+func (x *UnreadTopic) GetDurationMs() uint64 {
+	if x != nil {
+		return x.DurationMs
+	}
+	return 0
+}
+
+// An access key or a client certificate that expires within 14 days, and was in use within the last 25 hours.
+type ExpiringCredential struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The key's user, or the certificate's common name. [text, 0 to 255 bytes]
+	User string `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// The id of the key, or "certificate". [text, 11 to 19 bytes]
+	Credential string `protobuf:"bytes,2,opt,name=credential,proto3" json:"credential,omitempty"`
+	// When it stops working. [Unix ms, 0 to 2^63 - 1]
+	ExpiresTimeMs int64 `protobuf:"varint,3,opt,name=expires_time_ms,json=expiresTimeMs,proto3" json:"expires_time_ms,omitempty"`
+	// When it was last seen in use. [Unix ms, 0 to 2^63 - 1]
+	UsedTimeMs    int64 `protobuf:"varint,4,opt,name=used_time_ms,json=usedTimeMs,proto3" json:"used_time_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExpiringCredential) Reset() {
+	*x = ExpiringCredential{}
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExpiringCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExpiringCredential) ProtoMessage() {}
+
+func (x *ExpiringCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExpiringCredential.ProtoReflect.Descriptor instead.
+func (*ExpiringCredential) Descriptor() ([]byte, []int) {
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+}
+
+func (x *ExpiringCredential) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ExpiringCredential) GetCredential() string {
+	if x != nil {
+		return x.Credential
+	}
+	return ""
+}
+
+func (x *ExpiringCredential) GetExpiresTimeMs() int64 {
+	if x != nil {
+		return x.ExpiresTimeMs
+	}
+	return 0
+}
+
+func (x *ExpiringCredential) GetUsedTimeMs() int64 {
+	if x != nil {
+		return x.UsedTimeMs
+	}
+	return 0
+}
+
 // Whether a node holds upgrades, and what an upgrade has yet to put in force.
 type UpgradeStatus struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -13408,7 +13564,7 @@ type UpgradeStatus struct {
 
 func (x *UpgradeStatus) Reset() {
 	*x = UpgradeStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13420,7 +13576,7 @@ func (x *UpgradeStatus) String() string {
 func (*UpgradeStatus) ProtoMessage() {}
 
 func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[160]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13433,7 +13589,7 @@ func (x *UpgradeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpgradeStatus.ProtoReflect.Descriptor instead.
 func (*UpgradeStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{160}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
 }
 
 func (x *UpgradeStatus) GetHolds() bool {
@@ -13474,7 +13630,7 @@ type NodeLoad struct {
 
 func (x *NodeLoad) Reset() {
 	*x = NodeLoad{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13486,7 +13642,7 @@ func (x *NodeLoad) String() string {
 func (*NodeLoad) ProtoMessage() {}
 
 func (x *NodeLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[161]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13499,7 +13655,7 @@ func (x *NodeLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLoad.ProtoReflect.Descriptor instead.
 func (*NodeLoad) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{161}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
 }
 
 func (x *NodeLoad) GetBusyPercent() uint32 {
@@ -13540,7 +13696,7 @@ type BusyTopic struct {
 
 func (x *BusyTopic) Reset() {
 	*x = BusyTopic{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13552,7 +13708,7 @@ func (x *BusyTopic) String() string {
 func (*BusyTopic) ProtoMessage() {}
 
 func (x *BusyTopic) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[162]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13565,7 +13721,7 @@ func (x *BusyTopic) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BusyTopic.ProtoReflect.Descriptor instead.
 func (*BusyTopic) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{162}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
 }
 
 func (x *BusyTopic) GetTopic() string {
@@ -13621,7 +13777,7 @@ type NodeSetup struct {
 
 func (x *NodeSetup) Reset() {
 	*x = NodeSetup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13633,7 +13789,7 @@ func (x *NodeSetup) String() string {
 func (*NodeSetup) ProtoMessage() {}
 
 func (x *NodeSetup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[163]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13646,7 +13802,7 @@ func (x *NodeSetup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSetup.ProtoReflect.Descriptor instead.
 func (*NodeSetup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{163}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
 }
 
 func (x *NodeSetup) GetPublicListeners() []string {
@@ -13711,7 +13867,7 @@ type NodeZone struct {
 
 func (x *NodeZone) Reset() {
 	*x = NodeZone{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13723,7 +13879,7 @@ func (x *NodeZone) String() string {
 func (*NodeZone) ProtoMessage() {}
 
 func (x *NodeZone) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[164]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13736,7 +13892,7 @@ func (x *NodeZone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeZone.ProtoReflect.Descriptor instead.
 func (*NodeZone) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{164}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
 }
 
 func (x *NodeZone) GetNode() string {
@@ -13770,7 +13926,7 @@ type DiskStatus struct {
 
 func (x *DiskStatus) Reset() {
 	*x = DiskStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13782,7 +13938,7 @@ func (x *DiskStatus) String() string {
 func (*DiskStatus) ProtoMessage() {}
 
 func (x *DiskStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[165]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13795,7 +13951,7 @@ func (x *DiskStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskStatus.ProtoReflect.Descriptor instead.
 func (*DiskStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{165}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
 }
 
 func (x *DiskStatus) GetSyncMs() uint64 {
@@ -13841,7 +13997,7 @@ type StalledReplica struct {
 
 func (x *StalledReplica) Reset() {
 	*x = StalledReplica{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13853,7 +14009,7 @@ func (x *StalledReplica) String() string {
 func (*StalledReplica) ProtoMessage() {}
 
 func (x *StalledReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[166]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13866,7 +14022,7 @@ func (x *StalledReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledReplica.ProtoReflect.Descriptor instead.
 func (*StalledReplica) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{166}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
 }
 
 func (x *StalledReplica) GetShard() uint32 {
@@ -13898,14 +14054,16 @@ type BlockedKey struct {
 	// The transaction. [id, 16 to 16 bytes]
 	TransactionId []byte `protobuf:"bytes,2,opt,name=transaction_id,json=transactionId,proto3" json:"transaction_id,omitempty"`
 	// How long it has been in doubt. [ms, 0 to 2^63 - 1]
-	DurationMs    uint64 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	DurationMs uint64 `protobuf:"varint,3,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
+	// The transaction's producer group; empty before 0.9.0. [name, 0 to 255 bytes]
+	ProducerGroup string `protobuf:"bytes,4,opt,name=producer_group,json=producerGroup,proto3" json:"producer_group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *BlockedKey) Reset() {
 	*x = BlockedKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13917,7 +14075,7 @@ func (x *BlockedKey) String() string {
 func (*BlockedKey) ProtoMessage() {}
 
 func (x *BlockedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[167]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13930,7 +14088,7 @@ func (x *BlockedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockedKey.ProtoReflect.Descriptor instead.
 func (*BlockedKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{167}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
 }
 
 func (x *BlockedKey) GetTopic() string {
@@ -13954,25 +14112,34 @@ func (x *BlockedKey) GetDurationMs() uint64 {
 	return 0
 }
 
-// A group whose consumers acknowledge nothing.
+func (x *BlockedKey) GetProducerGroup() string {
+	if x != nil {
+		return x.ProducerGroup
+	}
+	return ""
+}
+
+// A group whose consumers acknowledge nothing on a topic.
 type StalledConsumers struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the group. [name, 1 to 255 bytes]
 	Group string `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	// For how long, at least. [ms, 0 to 2^63 - 1]
 	DurationMs uint64 `protobuf:"varint,2,opt,name=duration_ms,json=durationMs,proto3" json:"duration_ms,omitempty"`
-	// The topic of `error`, or else of its most overdue message. [name, 1 to 255 bytes]
+	// The topic. Of several, the one with the longest stall, preferably with an error. [name, 1 to 255 bytes]
 	Topic string `protobuf:"bytes,3,opt,name=topic,proto3" json:"topic,omitempty"`
 	// The last error of one of its oldest due messages. Empty if there is none, or if the caller may not describe the
 	// group and browse the topic. [text, 0 to 1,024 bytes]
-	Error         string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	Error string `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"`
+	// The other topics on which it has stalled. [0 to 200 elements; name, 1 to 255 bytes]
+	OtherTopics   []string `protobuf:"bytes,5,rep,name=other_topics,json=otherTopics,proto3" json:"other_topics,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StalledConsumers) Reset() {
 	*x = StalledConsumers{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -13984,7 +14151,7 @@ func (x *StalledConsumers) String() string {
 func (*StalledConsumers) ProtoMessage() {}
 
 func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[168]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -13997,7 +14164,7 @@ func (x *StalledConsumers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledConsumers.ProtoReflect.Descriptor instead.
 func (*StalledConsumers) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{168}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
 }
 
 func (x *StalledConsumers) GetGroup() string {
@@ -14028,6 +14195,13 @@ func (x *StalledConsumers) GetError() string {
 	return ""
 }
 
+func (x *StalledConsumers) GetOtherTopics() []string {
+	if x != nil {
+		return x.OtherTopics
+	}
+	return nil
+}
+
 // A group that does not do its part.
 type StalledGroup struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -14041,7 +14215,7 @@ type StalledGroup struct {
 
 func (x *StalledGroup) Reset() {
 	*x = StalledGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14053,7 +14227,7 @@ func (x *StalledGroup) String() string {
 func (*StalledGroup) ProtoMessage() {}
 
 func (x *StalledGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[169]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14066,7 +14240,7 @@ func (x *StalledGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StalledGroup.ProtoReflect.Descriptor instead.
 func (*StalledGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{169}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
 }
 
 func (x *StalledGroup) GetGroup() string {
@@ -14096,7 +14270,7 @@ type UnprotectedGroup struct {
 
 func (x *UnprotectedGroup) Reset() {
 	*x = UnprotectedGroup{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14108,7 +14282,7 @@ func (x *UnprotectedGroup) String() string {
 func (*UnprotectedGroup) ProtoMessage() {}
 
 func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[170]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14121,7 +14295,7 @@ func (x *UnprotectedGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnprotectedGroup.ProtoReflect.Descriptor instead.
 func (*UnprotectedGroup) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{170}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
 }
 
 func (x *UnprotectedGroup) GetGroup() string {
@@ -14149,7 +14323,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14161,7 +14335,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[171]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14174,7 +14348,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{171}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
 }
 
 func (x *GetHistoryRequest) GetLimit() uint32 {
@@ -14203,7 +14377,7 @@ type GetHistoryReply struct {
 
 func (x *GetHistoryReply) Reset() {
 	*x = GetHistoryReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14215,7 +14389,7 @@ func (x *GetHistoryReply) String() string {
 func (*GetHistoryReply) ProtoMessage() {}
 
 func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[172]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14228,7 +14402,7 @@ func (x *GetHistoryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryReply.ProtoReflect.Descriptor instead.
 func (*GetHistoryReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{172}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
 }
 
 func (x *GetHistoryReply) GetCluster() string {
@@ -14309,7 +14483,7 @@ type HistorySample struct {
 
 func (x *HistorySample) Reset() {
 	*x = HistorySample{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14321,7 +14495,7 @@ func (x *HistorySample) String() string {
 func (*HistorySample) ProtoMessage() {}
 
 func (x *HistorySample) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[173]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14334,7 +14508,7 @@ func (x *HistorySample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySample.ProtoReflect.Descriptor instead.
 func (*HistorySample) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{173}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
 }
 
 func (x *HistorySample) GetTimeMs() int64 {
@@ -14465,7 +14639,7 @@ type GetFlowsRequest struct {
 
 func (x *GetFlowsRequest) Reset() {
 	*x = GetFlowsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14477,7 +14651,7 @@ func (x *GetFlowsRequest) String() string {
 func (*GetFlowsRequest) ProtoMessage() {}
 
 func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[174]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14490,7 +14664,7 @@ func (x *GetFlowsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{174}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
 }
 
 // One node's flows, with the rates of the last 20 to 30 s. For the cluster's, ask every node and add them up.
@@ -14510,7 +14684,7 @@ type GetFlowsReply struct {
 
 func (x *GetFlowsReply) Reset() {
 	*x = GetFlowsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14522,7 +14696,7 @@ func (x *GetFlowsReply) String() string {
 func (*GetFlowsReply) ProtoMessage() {}
 
 func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[175]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14535,7 +14709,7 @@ func (x *GetFlowsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowsReply.ProtoReflect.Descriptor instead.
 func (*GetFlowsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{175}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
 }
 
 func (x *GetFlowsReply) GetCluster() string {
@@ -14581,7 +14755,7 @@ type ProducerFlow struct {
 
 func (x *ProducerFlow) Reset() {
 	*x = ProducerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14593,7 +14767,7 @@ func (x *ProducerFlow) String() string {
 func (*ProducerFlow) ProtoMessage() {}
 
 func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[176]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14606,7 +14780,7 @@ func (x *ProducerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProducerFlow.ProtoReflect.Descriptor instead.
 func (*ProducerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{176}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
 }
 
 func (x *ProducerFlow) GetGroup() string {
@@ -14649,7 +14823,7 @@ type ConsumerFlow struct {
 
 func (x *ConsumerFlow) Reset() {
 	*x = ConsumerFlow{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14661,7 +14835,7 @@ func (x *ConsumerFlow) String() string {
 func (*ConsumerFlow) ProtoMessage() {}
 
 func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[177]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14674,7 +14848,7 @@ func (x *ConsumerFlow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConsumerFlow.ProtoReflect.Descriptor instead.
 func (*ConsumerFlow) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{177}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
 }
 
 func (x *ConsumerFlow) GetGroup() string {
@@ -14733,7 +14907,7 @@ type GatewayStatus struct {
 
 func (x *GatewayStatus) Reset() {
 	*x = GatewayStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14745,7 +14919,7 @@ func (x *GatewayStatus) String() string {
 func (*GatewayStatus) ProtoMessage() {}
 
 func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[178]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14758,7 +14932,7 @@ func (x *GatewayStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GatewayStatus.ProtoReflect.Descriptor instead.
 func (*GatewayStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{178}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
 }
 
 func (x *GatewayStatus) GetGateway() string {
@@ -14821,16 +14995,18 @@ type GroupLag struct {
 	DrainMs *uint64 `protobuf:"varint,6,opt,name=drain_ms,json=drainMs,proto3,oneof" json:"drain_ms,omitempty"`
 	// Whether the lag has recently stayed the same or grown.
 	NotDraining bool `protobuf:"varint,7,opt,name=not_draining,json=notDraining,proto3" json:"not_draining,omitempty"`
-	// Like age_ms, but without postponed messages and those behind them. Only in a NodeReport, and absent before 0.8.0.
-	// [ms, 0 to 2^63 - 1]
-	OverdueMs     *uint64 `protobuf:"varint,8,opt,name=overdue_ms,json=overdueMs,proto3,oneof" json:"overdue_ms,omitempty"`
+	// Like age_ms, but without the waits that a handler, a pause or a rate limit has planned. Only in a NodeReport, and
+	// absent before 0.8.0. [ms, 0 to 2^63 - 1]
+	OverdueMs *uint64 `protobuf:"varint,8,opt,name=overdue_ms,json=overdueMs,proto3,oneof" json:"overdue_ms,omitempty"`
+	// Whether the group is paused on the topic. Only in a NodeReport, and false before 0.9.0.
+	Paused        bool `protobuf:"varint,9,opt,name=paused,proto3" json:"paused,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GroupLag) Reset() {
 	*x = GroupLag{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14842,7 +15018,7 @@ func (x *GroupLag) String() string {
 func (*GroupLag) ProtoMessage() {}
 
 func (x *GroupLag) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[179]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14855,7 +15031,7 @@ func (x *GroupLag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GroupLag.ProtoReflect.Descriptor instead.
 func (*GroupLag) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{179}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
 }
 
 func (x *GroupLag) GetGroup() string {
@@ -14914,6 +15090,13 @@ func (x *GroupLag) GetOverdueMs() uint64 {
 	return 0
 }
 
+func (x *GroupLag) GetPaused() bool {
+	if x != nil {
+		return x.Paused
+	}
+	return false
+}
+
 // Dead letters per group, on the shards that one node leads.
 type DeadLetterCounts struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -14925,7 +15108,7 @@ type DeadLetterCounts struct {
 
 func (x *DeadLetterCounts) Reset() {
 	*x = DeadLetterCounts{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14937,7 +15120,7 @@ func (x *DeadLetterCounts) String() string {
 func (*DeadLetterCounts) ProtoMessage() {}
 
 func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[180]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -14950,7 +15133,7 @@ func (x *DeadLetterCounts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCounts.ProtoReflect.Descriptor instead.
 func (*DeadLetterCounts) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{180}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
 }
 
 func (x *DeadLetterCounts) GetGroups() []*DeadLetterCount {
@@ -14975,7 +15158,7 @@ type DeadLetterCount struct {
 
 func (x *DeadLetterCount) Reset() {
 	*x = DeadLetterCount{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -14987,7 +15170,7 @@ func (x *DeadLetterCount) String() string {
 func (*DeadLetterCount) ProtoMessage() {}
 
 func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[181]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15000,7 +15183,7 @@ func (x *DeadLetterCount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeadLetterCount.ProtoReflect.Descriptor instead.
 func (*DeadLetterCount) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{181}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
 }
 
 func (x *DeadLetterCount) GetGroup() string {
@@ -15037,7 +15220,7 @@ type CertificateStatus struct {
 
 func (x *CertificateStatus) Reset() {
 	*x = CertificateStatus{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15049,7 +15232,7 @@ func (x *CertificateStatus) String() string {
 func (*CertificateStatus) ProtoMessage() {}
 
 func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[182]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15062,7 +15245,7 @@ func (x *CertificateStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CertificateStatus.ProtoReflect.Descriptor instead.
 func (*CertificateStatus) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{182}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
 }
 
 func (x *CertificateStatus) GetShownTo() string {
@@ -15092,7 +15275,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15104,7 +15287,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[183]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15117,7 +15300,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{183}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
 }
 
 func (x *ListShardsRequest) GetFirstShard() uint32 {
@@ -15149,7 +15332,7 @@ type ListShardsReply struct {
 
 func (x *ListShardsReply) Reset() {
 	*x = ListShardsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15161,7 +15344,7 @@ func (x *ListShardsReply) String() string {
 func (*ListShardsReply) ProtoMessage() {}
 
 func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[184]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15174,7 +15357,7 @@ func (x *ListShardsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsReply.ProtoReflect.Descriptor instead.
 func (*ListShardsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{184}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
 }
 
 func (x *ListShardsReply) GetCluster() string {
@@ -15211,7 +15394,7 @@ type BeginBackupRequest struct {
 
 func (x *BeginBackupRequest) Reset() {
 	*x = BeginBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15223,7 +15406,7 @@ func (x *BeginBackupRequest) String() string {
 func (*BeginBackupRequest) ProtoMessage() {}
 
 func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[185]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15236,7 +15419,7 @@ func (x *BeginBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupRequest.ProtoReflect.Descriptor instead.
 func (*BeginBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{185}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
 }
 
 func (x *BeginBackupRequest) GetSession() uint64 {
@@ -15266,7 +15449,7 @@ type BeginBackupReply struct {
 
 func (x *BeginBackupReply) Reset() {
 	*x = BeginBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15278,7 +15461,7 @@ func (x *BeginBackupReply) String() string {
 func (*BeginBackupReply) ProtoMessage() {}
 
 func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[186]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15291,7 +15474,7 @@ func (x *BeginBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BeginBackupReply.ProtoReflect.Descriptor instead.
 func (*BeginBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{186}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
 }
 
 func (x *BeginBackupReply) GetShards() []*BackupShard {
@@ -15329,7 +15512,7 @@ type BackupShard struct {
 
 func (x *BackupShard) Reset() {
 	*x = BackupShard{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15341,7 +15524,7 @@ func (x *BackupShard) String() string {
 func (*BackupShard) ProtoMessage() {}
 
 func (x *BackupShard) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[187]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15354,7 +15537,7 @@ func (x *BackupShard) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupShard.ProtoReflect.Descriptor instead.
 func (*BackupShard) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{187}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
 }
 
 func (x *BackupShard) GetShard() uint32 {
@@ -15410,7 +15593,7 @@ type ConfirmBackupRequest struct {
 
 func (x *ConfirmBackupRequest) Reset() {
 	*x = ConfirmBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15422,7 +15605,7 @@ func (x *ConfirmBackupRequest) String() string {
 func (*ConfirmBackupRequest) ProtoMessage() {}
 
 func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[188]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15435,7 +15618,7 @@ func (x *ConfirmBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupRequest.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{188}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
 }
 
 func (x *ConfirmBackupRequest) GetSession() uint64 {
@@ -15454,7 +15637,7 @@ type ConfirmBackupReply struct {
 
 func (x *ConfirmBackupReply) Reset() {
 	*x = ConfirmBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15466,7 +15649,7 @@ func (x *ConfirmBackupReply) String() string {
 func (*ConfirmBackupReply) ProtoMessage() {}
 
 func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[189]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15479,7 +15662,7 @@ func (x *ConfirmBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmBackupReply.ProtoReflect.Descriptor instead.
 func (*ConfirmBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{189}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
 }
 
 // Asks for a page of a captured shard.
@@ -15505,7 +15688,7 @@ type GetBackupPageRequest struct {
 
 func (x *GetBackupPageRequest) Reset() {
 	*x = GetBackupPageRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15517,7 +15700,7 @@ func (x *GetBackupPageRequest) String() string {
 func (*GetBackupPageRequest) ProtoMessage() {}
 
 func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[190]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15530,7 +15713,7 @@ func (x *GetBackupPageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageRequest.ProtoReflect.Descriptor instead.
 func (*GetBackupPageRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{190}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
 }
 
 func (x *GetBackupPageRequest) GetSession() uint64 {
@@ -15599,7 +15782,7 @@ type GetBackupPageReply struct {
 
 func (x *GetBackupPageReply) Reset() {
 	*x = GetBackupPageReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15611,7 +15794,7 @@ func (x *GetBackupPageReply) String() string {
 func (*GetBackupPageReply) ProtoMessage() {}
 
 func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[191]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15624,7 +15807,7 @@ func (x *GetBackupPageReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetBackupPageReply.ProtoReflect.Descriptor instead.
 func (*GetBackupPageReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{191}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
 }
 
 func (x *GetBackupPageReply) GetData() []byte {
@@ -15666,7 +15849,7 @@ type EndBackupRequest struct {
 
 func (x *EndBackupRequest) Reset() {
 	*x = EndBackupRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15678,7 +15861,7 @@ func (x *EndBackupRequest) String() string {
 func (*EndBackupRequest) ProtoMessage() {}
 
 func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[192]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15691,7 +15874,7 @@ func (x *EndBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupRequest.ProtoReflect.Descriptor instead.
 func (*EndBackupRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{192}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
 }
 
 func (x *EndBackupRequest) GetSession() uint64 {
@@ -15710,7 +15893,7 @@ type EndBackupReply struct {
 
 func (x *EndBackupReply) Reset() {
 	*x = EndBackupReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15722,7 +15905,7 @@ func (x *EndBackupReply) String() string {
 func (*EndBackupReply) ProtoMessage() {}
 
 func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[193]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15735,7 +15918,7 @@ func (x *EndBackupReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndBackupReply.ProtoReflect.Descriptor instead.
 func (*EndBackupReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{193}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
 }
 
 // Asks for the responding node's replica of a shard. A node without one returns NOT_LEADER with the leader's address.
@@ -15749,7 +15932,7 @@ type GetShardRequest struct {
 
 func (x *GetShardRequest) Reset() {
 	*x = GetShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15761,7 +15944,7 @@ func (x *GetShardRequest) String() string {
 func (*GetShardRequest) ProtoMessage() {}
 
 func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[194]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15774,7 +15957,7 @@ func (x *GetShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardRequest.ProtoReflect.Descriptor instead.
 func (*GetShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{194}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
 }
 
 func (x *GetShardRequest) GetShard() uint32 {
@@ -15799,7 +15982,7 @@ type GetShardReply struct {
 
 func (x *GetShardReply) Reset() {
 	*x = GetShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15811,7 +15994,7 @@ func (x *GetShardReply) String() string {
 func (*GetShardReply) ProtoMessage() {}
 
 func (x *GetShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[195]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15824,7 +16007,7 @@ func (x *GetShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetShardReply.ProtoReflect.Descriptor instead.
 func (*GetShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{195}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
 }
 
 func (x *GetShardReply) GetCluster() string {
@@ -15879,7 +16062,7 @@ type ShardReport struct {
 
 func (x *ShardReport) Reset() {
 	*x = ShardReport{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -15891,7 +16074,7 @@ func (x *ShardReport) String() string {
 func (*ShardReport) ProtoMessage() {}
 
 func (x *ShardReport) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[196]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -15904,7 +16087,7 @@ func (x *ShardReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReport.ProtoReflect.Descriptor instead.
 func (*ShardReport) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{196}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
 }
 
 func (x *ShardReport) GetStatus() *ShardStatus {
@@ -16005,7 +16188,7 @@ type PeerCopy struct {
 
 func (x *PeerCopy) Reset() {
 	*x = PeerCopy{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16017,7 +16200,7 @@ func (x *PeerCopy) String() string {
 func (*PeerCopy) ProtoMessage() {}
 
 func (x *PeerCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[197]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16030,7 +16213,7 @@ func (x *PeerCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerCopy.ProtoReflect.Descriptor instead.
 func (*PeerCopy) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{197}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
 }
 
 func (x *PeerCopy) GetNode() string {
@@ -16112,7 +16295,7 @@ type Operation struct {
 
 func (x *Operation) Reset() {
 	*x = Operation{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16124,7 +16307,7 @@ func (x *Operation) String() string {
 func (*Operation) ProtoMessage() {}
 
 func (x *Operation) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[198]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16137,7 +16320,7 @@ func (x *Operation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Operation.ProtoReflect.Descriptor instead.
 func (*Operation) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{198}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
 }
 
 func (x *Operation) GetOperation() uint64 {
@@ -16255,7 +16438,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16267,7 +16450,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[199]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16280,7 +16463,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{199}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
 }
 
 func (x *PlanStep) GetKind() PlanStepKind {
@@ -16328,7 +16511,7 @@ type AddNodeRequest struct {
 
 func (x *AddNodeRequest) Reset() {
 	*x = AddNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16340,7 +16523,7 @@ func (x *AddNodeRequest) String() string {
 func (*AddNodeRequest) ProtoMessage() {}
 
 func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[200]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16353,7 +16536,7 @@ func (x *AddNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeRequest.ProtoReflect.Descriptor instead.
 func (*AddNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{200}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
 }
 
 func (x *AddNodeRequest) GetNode() string {
@@ -16400,7 +16583,7 @@ type AddNodeReply struct {
 
 func (x *AddNodeReply) Reset() {
 	*x = AddNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16412,7 +16595,7 @@ func (x *AddNodeReply) String() string {
 func (*AddNodeReply) ProtoMessage() {}
 
 func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[201]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16425,7 +16608,7 @@ func (x *AddNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddNodeReply.ProtoReflect.Descriptor instead.
 func (*AddNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{201}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
 }
 
 func (x *AddNodeReply) GetSteps() []*PlanStep {
@@ -16462,7 +16645,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16474,7 +16657,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[202]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16487,7 +16670,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{202}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
 }
 
 func (x *RemoveNodeRequest) GetNode() string {
@@ -16517,7 +16700,7 @@ type RemoveNodeReply struct {
 
 func (x *RemoveNodeReply) Reset() {
 	*x = RemoveNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16529,7 +16712,7 @@ func (x *RemoveNodeReply) String() string {
 func (*RemoveNodeReply) ProtoMessage() {}
 
 func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[203]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16542,7 +16725,7 @@ func (x *RemoveNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeReply.ProtoReflect.Descriptor instead.
 func (*RemoveNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{203}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
 }
 
 func (x *RemoveNodeReply) GetSteps() []*PlanStep {
@@ -16579,7 +16762,7 @@ type ReplaceNodeRequest struct {
 
 func (x *ReplaceNodeRequest) Reset() {
 	*x = ReplaceNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16591,7 +16774,7 @@ func (x *ReplaceNodeRequest) String() string {
 func (*ReplaceNodeRequest) ProtoMessage() {}
 
 func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[204]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16604,7 +16787,7 @@ func (x *ReplaceNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{204}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
 }
 
 func (x *ReplaceNodeRequest) GetNode() string {
@@ -16658,7 +16841,7 @@ type ReplaceNodeReply struct {
 
 func (x *ReplaceNodeReply) Reset() {
 	*x = ReplaceNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16670,7 +16853,7 @@ func (x *ReplaceNodeReply) String() string {
 func (*ReplaceNodeReply) ProtoMessage() {}
 
 func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[205]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16683,7 +16866,7 @@ func (x *ReplaceNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceNodeReply.ProtoReflect.Descriptor instead.
 func (*ReplaceNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{205}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
 }
 
 func (x *ReplaceNodeReply) GetSteps() []*PlanStep {
@@ -16722,7 +16905,7 @@ type TransferShardRequest struct {
 
 func (x *TransferShardRequest) Reset() {
 	*x = TransferShardRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16734,7 +16917,7 @@ func (x *TransferShardRequest) String() string {
 func (*TransferShardRequest) ProtoMessage() {}
 
 func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[206]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16747,7 +16930,7 @@ func (x *TransferShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardRequest.ProtoReflect.Descriptor instead.
 func (*TransferShardRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{206}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
 }
 
 func (x *TransferShardRequest) GetShard() uint32 {
@@ -16784,7 +16967,7 @@ type TransferShardReply struct {
 
 func (x *TransferShardReply) Reset() {
 	*x = TransferShardReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16796,7 +16979,7 @@ func (x *TransferShardReply) String() string {
 func (*TransferShardReply) ProtoMessage() {}
 
 func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[207]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16809,7 +16992,7 @@ func (x *TransferShardReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferShardReply.ProtoReflect.Descriptor instead.
 func (*TransferShardReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{207}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
 }
 
 func (x *TransferShardReply) GetSteps() []*PlanStep {
@@ -16840,7 +17023,7 @@ type SyncShardTimeRequest struct {
 
 func (x *SyncShardTimeRequest) Reset() {
 	*x = SyncShardTimeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16852,7 +17035,7 @@ func (x *SyncShardTimeRequest) String() string {
 func (*SyncShardTimeRequest) ProtoMessage() {}
 
 func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[208]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16865,7 +17048,7 @@ func (x *SyncShardTimeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeRequest.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{208}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
 }
 
 func (x *SyncShardTimeRequest) GetShard() uint32 {
@@ -16895,7 +17078,7 @@ type SyncShardTimeReply struct {
 
 func (x *SyncShardTimeReply) Reset() {
 	*x = SyncShardTimeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16907,7 +17090,7 @@ func (x *SyncShardTimeReply) String() string {
 func (*SyncShardTimeReply) ProtoMessage() {}
 
 func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[209]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16920,7 +17103,7 @@ func (x *SyncShardTimeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SyncShardTimeReply.ProtoReflect.Descriptor instead.
 func (*SyncShardTimeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{209}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
 }
 
 func (x *SyncShardTimeReply) GetAheadMs() int64 {
@@ -16952,7 +17135,7 @@ type ResizeClusterRequest struct {
 
 func (x *ResizeClusterRequest) Reset() {
 	*x = ResizeClusterRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -16964,7 +17147,7 @@ func (x *ResizeClusterRequest) String() string {
 func (*ResizeClusterRequest) ProtoMessage() {}
 
 func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[210]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -16977,7 +17160,7 @@ func (x *ResizeClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterRequest.ProtoReflect.Descriptor instead.
 func (*ResizeClusterRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{210}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
 }
 
 func (x *ResizeClusterRequest) GetShardCount() uint32 {
@@ -17016,7 +17199,7 @@ type ResizeClusterReply struct {
 
 func (x *ResizeClusterReply) Reset() {
 	*x = ResizeClusterReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17028,7 +17211,7 @@ func (x *ResizeClusterReply) String() string {
 func (*ResizeClusterReply) ProtoMessage() {}
 
 func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[211]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17041,7 +17224,7 @@ func (x *ResizeClusterReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeClusterReply.ProtoReflect.Descriptor instead.
 func (*ResizeClusterReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{211}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
 }
 
 func (x *ResizeClusterReply) GetShardCount() uint32 {
@@ -17078,7 +17261,7 @@ type SetZonesRequest struct {
 
 func (x *SetZonesRequest) Reset() {
 	*x = SetZonesRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17090,7 +17273,7 @@ func (x *SetZonesRequest) String() string {
 func (*SetZonesRequest) ProtoMessage() {}
 
 func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[212]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17103,7 +17286,7 @@ func (x *SetZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesRequest.ProtoReflect.Descriptor instead.
 func (*SetZonesRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{212}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
 }
 
 func (x *SetZonesRequest) GetZones() []*NodeZone {
@@ -17133,7 +17316,7 @@ type SetZonesReply struct {
 
 func (x *SetZonesReply) Reset() {
 	*x = SetZonesReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17145,7 +17328,7 @@ func (x *SetZonesReply) String() string {
 func (*SetZonesReply) ProtoMessage() {}
 
 func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[213]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17158,7 +17341,7 @@ func (x *SetZonesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetZonesReply.ProtoReflect.Descriptor instead.
 func (*SetZonesReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{213}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
 }
 
 func (x *SetZonesReply) GetSteps() []*PlanStep {
@@ -17187,7 +17370,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17199,7 +17382,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[214]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17212,7 +17395,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{214}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
 }
 
 func (x *FinishUpgradeRequest) GetDryRun() bool {
@@ -17233,7 +17416,7 @@ type FinishUpgradeReply struct {
 
 func (x *FinishUpgradeReply) Reset() {
 	*x = FinishUpgradeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17245,7 +17428,7 @@ func (x *FinishUpgradeReply) String() string {
 func (*FinishUpgradeReply) ProtoMessage() {}
 
 func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[215]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17258,7 +17441,7 @@ func (x *FinishUpgradeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeReply.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{215}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
 }
 
 func (x *FinishUpgradeReply) GetFeatures() []string {
@@ -17281,7 +17464,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17293,7 +17476,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[216]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17306,7 +17489,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{216}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
 }
 
 func (x *DrainNodeRequest) GetNode() string {
@@ -17334,7 +17517,7 @@ type DrainNodeReply struct {
 
 func (x *DrainNodeReply) Reset() {
 	*x = DrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17346,7 +17529,7 @@ func (x *DrainNodeReply) String() string {
 func (*DrainNodeReply) ProtoMessage() {}
 
 func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[217]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17359,7 +17542,7 @@ func (x *DrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeReply.ProtoReflect.Descriptor instead.
 func (*DrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{217}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
 }
 
 func (x *DrainNodeReply) GetSteps() []*PlanStep {
@@ -17380,7 +17563,7 @@ type UndrainNodeRequest struct {
 
 func (x *UndrainNodeRequest) Reset() {
 	*x = UndrainNodeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17392,7 +17575,7 @@ func (x *UndrainNodeRequest) String() string {
 func (*UndrainNodeRequest) ProtoMessage() {}
 
 func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[218]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17405,7 +17588,7 @@ func (x *UndrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*UndrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{218}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
 }
 
 func (x *UndrainNodeRequest) GetNode() string {
@@ -17424,7 +17607,7 @@ type UndrainNodeReply struct {
 
 func (x *UndrainNodeReply) Reset() {
 	*x = UndrainNodeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17436,7 +17619,7 @@ func (x *UndrainNodeReply) String() string {
 func (*UndrainNodeReply) ProtoMessage() {}
 
 func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[219]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17449,7 +17632,7 @@ func (x *UndrainNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UndrainNodeReply.ProtoReflect.Descriptor instead.
 func (*UndrainNodeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{219}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
 }
 
 // Lists node operations.
@@ -17465,7 +17648,7 @@ type ListOperationsRequest struct {
 
 func (x *ListOperationsRequest) Reset() {
 	*x = ListOperationsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17477,7 +17660,7 @@ func (x *ListOperationsRequest) String() string {
 func (*ListOperationsRequest) ProtoMessage() {}
 
 func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[220]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17490,7 +17673,7 @@ func (x *ListOperationsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsRequest.ProtoReflect.Descriptor instead.
 func (*ListOperationsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{220}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
 }
 
 func (x *ListOperationsRequest) GetBefore() uint64 {
@@ -17518,7 +17701,7 @@ type ListOperationsReply struct {
 
 func (x *ListOperationsReply) Reset() {
 	*x = ListOperationsReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17530,7 +17713,7 @@ func (x *ListOperationsReply) String() string {
 func (*ListOperationsReply) ProtoMessage() {}
 
 func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[221]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17543,7 +17726,7 @@ func (x *ListOperationsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListOperationsReply.ProtoReflect.Descriptor instead.
 func (*ListOperationsReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{221}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
 }
 
 func (x *ListOperationsReply) GetOperations() []*Operation {
@@ -17564,7 +17747,7 @@ type GetOperationRequest struct {
 
 func (x *GetOperationRequest) Reset() {
 	*x = GetOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17576,7 +17759,7 @@ func (x *GetOperationRequest) String() string {
 func (*GetOperationRequest) ProtoMessage() {}
 
 func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[222]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17589,7 +17772,7 @@ func (x *GetOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationRequest.ProtoReflect.Descriptor instead.
 func (*GetOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{222}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
 }
 
 func (x *GetOperationRequest) GetOperation() uint64 {
@@ -17610,7 +17793,7 @@ type GetOperationReply struct {
 
 func (x *GetOperationReply) Reset() {
 	*x = GetOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17622,7 +17805,7 @@ func (x *GetOperationReply) String() string {
 func (*GetOperationReply) ProtoMessage() {}
 
 func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[223]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17635,7 +17818,7 @@ func (x *GetOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOperationReply.ProtoReflect.Descriptor instead.
 func (*GetOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{223}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
 }
 
 func (x *GetOperationReply) GetOperation() *Operation {
@@ -17658,7 +17841,7 @@ type CancelOperationRequest struct {
 
 func (x *CancelOperationRequest) Reset() {
 	*x = CancelOperationRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17670,7 +17853,7 @@ func (x *CancelOperationRequest) String() string {
 func (*CancelOperationRequest) ProtoMessage() {}
 
 func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[224]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17683,7 +17866,7 @@ func (x *CancelOperationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationRequest.ProtoReflect.Descriptor instead.
 func (*CancelOperationRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{224}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
 }
 
 func (x *CancelOperationRequest) GetOperation() uint64 {
@@ -17713,7 +17896,7 @@ type CancelOperationReply struct {
 
 func (x *CancelOperationReply) Reset() {
 	*x = CancelOperationReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17725,7 +17908,7 @@ func (x *CancelOperationReply) String() string {
 func (*CancelOperationReply) ProtoMessage() {}
 
 func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[225]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17738,7 +17921,7 @@ func (x *CancelOperationReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOperationReply.ProtoReflect.Descriptor instead.
 func (*CancelOperationReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{225}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
 }
 
 func (x *CancelOperationReply) GetSteps() []*PlanStep {
@@ -17765,7 +17948,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17777,7 +17960,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[226]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17790,7 +17973,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{226}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
 }
 
 // The cluster's CA.
@@ -17804,7 +17987,7 @@ type GetAuthorityReply struct {
 
 func (x *GetAuthorityReply) Reset() {
 	*x = GetAuthorityReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17816,7 +17999,7 @@ func (x *GetAuthorityReply) String() string {
 func (*GetAuthorityReply) ProtoMessage() {}
 
 func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[227]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17829,7 +18012,7 @@ func (x *GetAuthorityReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityReply.ProtoReflect.Descriptor instead.
 func (*GetAuthorityReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{227}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
 }
 
 func (x *GetAuthorityReply) GetAuthority() string {
@@ -17868,7 +18051,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17880,7 +18063,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[228]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -17893,7 +18076,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{228}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
 }
 
 func (x *JoinRequest) GetToken() string {
@@ -17986,7 +18169,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -17998,7 +18181,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[229]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18011,7 +18194,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{229}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
 }
 
 func (x *JoinReply) GetCertificate() string {
@@ -18090,7 +18273,7 @@ type Setting struct {
 
 func (x *Setting) Reset() {
 	*x = Setting{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18102,7 +18285,7 @@ func (x *Setting) String() string {
 func (*Setting) ProtoMessage() {}
 
 func (x *Setting) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[230]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18115,7 +18298,7 @@ func (x *Setting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Setting.ProtoReflect.Descriptor instead.
 func (*Setting) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{230}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
 }
 
 func (x *Setting) GetName() string {
@@ -18148,7 +18331,7 @@ type Grant struct {
 
 func (x *Grant) Reset() {
 	*x = Grant{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18160,7 +18343,7 @@ func (x *Grant) String() string {
 func (*Grant) ProtoMessage() {}
 
 func (x *Grant) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[231]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18173,7 +18356,7 @@ func (x *Grant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Grant.ProtoReflect.Descriptor instead.
 func (*Grant) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{231}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
 }
 
 func (x *Grant) GetPermission() string {
@@ -18212,7 +18395,7 @@ type UserKey struct {
 
 func (x *UserKey) Reset() {
 	*x = UserKey{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18224,7 +18407,7 @@ func (x *UserKey) String() string {
 func (*UserKey) ProtoMessage() {}
 
 func (x *UserKey) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[232]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18237,7 +18420,7 @@ func (x *UserKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserKey.ProtoReflect.Descriptor instead.
 func (*UserKey) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{232}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
 }
 
 func (x *UserKey) GetKeyId() string {
@@ -18274,13 +18457,15 @@ type User struct {
 	Grants []*Grant `protobuf:"bytes,4,rep,name=grants,proto3" json:"grants,omitempty"`
 	// Since when it is suspended; 0 = it is not. [Unix ms, 0 to 2^63 - 1]
 	SuspendedTimeMs int64 `protobuf:"varint,5,opt,name=suspended_time_ms,json=suspendedTimeMs,proto3" json:"suspended_time_ms,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Its keys and certificates that are in use although they expire soon; none before 0.9.0. [0 to 3 elements]
+	Expiring      []*ExpiringCredential `protobuf:"bytes,6,rep,name=expiring,proto3" json:"expiring,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18292,7 +18477,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[233]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18305,7 +18490,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{233}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
 }
 
 func (x *User) GetName() string {
@@ -18343,6 +18528,13 @@ func (x *User) GetSuspendedTimeMs() int64 {
 	return 0
 }
 
+func (x *User) GetExpiring() []*ExpiringCredential {
+	if x != nil {
+		return x.Expiring
+	}
+	return nil
+}
+
 // A user.
 type UserReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -18354,7 +18546,7 @@ type UserReply struct {
 
 func (x *UserReply) Reset() {
 	*x = UserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18366,7 +18558,7 @@ func (x *UserReply) String() string {
 func (*UserReply) ProtoMessage() {}
 
 func (x *UserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[234]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18379,7 +18571,7 @@ func (x *UserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserReply.ProtoReflect.Descriptor instead.
 func (*UserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{234}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
 }
 
 func (x *UserReply) GetUser() *User {
@@ -18410,7 +18602,7 @@ type CreateUserRequest struct {
 
 func (x *CreateUserRequest) Reset() {
 	*x = CreateUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18422,7 +18614,7 @@ func (x *CreateUserRequest) String() string {
 func (*CreateUserRequest) ProtoMessage() {}
 
 func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[235]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18435,7 +18627,7 @@ func (x *CreateUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateUserRequest.ProtoReflect.Descriptor instead.
 func (*CreateUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{235}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
 }
 
 func (x *CreateUserRequest) GetName() string {
@@ -18494,7 +18686,7 @@ type AddUserKeyRequest struct {
 
 func (x *AddUserKeyRequest) Reset() {
 	*x = AddUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18506,7 +18698,7 @@ func (x *AddUserKeyRequest) String() string {
 func (*AddUserKeyRequest) ProtoMessage() {}
 
 func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[236]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18519,7 +18711,7 @@ func (x *AddUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*AddUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{236}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
 }
 
 func (x *AddUserKeyRequest) GetName() string {
@@ -18570,7 +18762,7 @@ type DeleteUserKeyRequest struct {
 
 func (x *DeleteUserKeyRequest) Reset() {
 	*x = DeleteUserKeyRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18582,7 +18774,7 @@ func (x *DeleteUserKeyRequest) String() string {
 func (*DeleteUserKeyRequest) ProtoMessage() {}
 
 func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[237]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18595,7 +18787,7 @@ func (x *DeleteUserKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserKeyRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserKeyRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{237}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
 }
 
 func (x *DeleteUserKeyRequest) GetName() string {
@@ -18623,7 +18815,7 @@ type DeleteUserRequest struct {
 
 func (x *DeleteUserRequest) Reset() {
 	*x = DeleteUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18635,7 +18827,7 @@ func (x *DeleteUserRequest) String() string {
 func (*DeleteUserRequest) ProtoMessage() {}
 
 func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[238]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18648,7 +18840,7 @@ func (x *DeleteUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserRequest.ProtoReflect.Descriptor instead.
 func (*DeleteUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{238}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
 }
 
 func (x *DeleteUserRequest) GetName() string {
@@ -18667,7 +18859,7 @@ type DeleteUserReply struct {
 
 func (x *DeleteUserReply) Reset() {
 	*x = DeleteUserReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18679,7 +18871,7 @@ func (x *DeleteUserReply) String() string {
 func (*DeleteUserReply) ProtoMessage() {}
 
 func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[239]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18692,7 +18884,7 @@ func (x *DeleteUserReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteUserReply.ProtoReflect.Descriptor instead.
 func (*DeleteUserReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{239}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
 }
 
 // Rejects every call of a principal, and stops its streams, webhooks and mirrors. A repeat succeeds.
@@ -18706,7 +18898,7 @@ type SuspendUserRequest struct {
 
 func (x *SuspendUserRequest) Reset() {
 	*x = SuspendUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18718,7 +18910,7 @@ func (x *SuspendUserRequest) String() string {
 func (*SuspendUserRequest) ProtoMessage() {}
 
 func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[240]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18731,7 +18923,7 @@ func (x *SuspendUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SuspendUserRequest.ProtoReflect.Descriptor instead.
 func (*SuspendUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{240}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
 }
 
 func (x *SuspendUserRequest) GetName() string {
@@ -18752,7 +18944,7 @@ type ResumeUserRequest struct {
 
 func (x *ResumeUserRequest) Reset() {
 	*x = ResumeUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18764,7 +18956,7 @@ func (x *ResumeUserRequest) String() string {
 func (*ResumeUserRequest) ProtoMessage() {}
 
 func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[241]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18777,7 +18969,7 @@ func (x *ResumeUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeUserRequest.ProtoReflect.Descriptor instead.
 func (*ResumeUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{241}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
 }
 
 func (x *ResumeUserRequest) GetName() string {
@@ -18800,7 +18992,7 @@ type UpdateDefaultQuotasRequest struct {
 
 func (x *UpdateDefaultQuotasRequest) Reset() {
 	*x = UpdateDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18812,7 +19004,7 @@ func (x *UpdateDefaultQuotasRequest) String() string {
 func (*UpdateDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[242]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18825,7 +19017,7 @@ func (x *UpdateDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UpdateDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*UpdateDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{242}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
 }
 
 func (x *UpdateDefaultQuotasRequest) GetKind() string {
@@ -18853,7 +19045,7 @@ type GetDefaultQuotasRequest struct {
 
 func (x *GetDefaultQuotasRequest) Reset() {
 	*x = GetDefaultQuotasRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18865,7 +19057,7 @@ func (x *GetDefaultQuotasRequest) String() string {
 func (*GetDefaultQuotasRequest) ProtoMessage() {}
 
 func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[243]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18878,7 +19070,7 @@ func (x *GetDefaultQuotasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetDefaultQuotasRequest.ProtoReflect.Descriptor instead.
 func (*GetDefaultQuotasRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{243}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
 }
 
 func (x *GetDefaultQuotasRequest) GetKind() string {
@@ -18899,7 +19091,7 @@ type DefaultQuotasReply struct {
 
 func (x *DefaultQuotasReply) Reset() {
 	*x = DefaultQuotasReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18911,7 +19103,7 @@ func (x *DefaultQuotasReply) String() string {
 func (*DefaultQuotasReply) ProtoMessage() {}
 
 func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[244]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18924,7 +19116,7 @@ func (x *DefaultQuotasReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DefaultQuotasReply.ProtoReflect.Descriptor instead.
 func (*DefaultQuotasReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{244}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
 }
 
 func (x *DefaultQuotasReply) GetQuotas() *Quotas {
@@ -18945,7 +19137,7 @@ type GetUserRequest struct {
 
 func (x *GetUserRequest) Reset() {
 	*x = GetUserRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -18957,7 +19149,7 @@ func (x *GetUserRequest) String() string {
 func (*GetUserRequest) ProtoMessage() {}
 
 func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[245]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -18970,7 +19162,7 @@ func (x *GetUserRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetUserRequest.ProtoReflect.Descriptor instead.
 func (*GetUserRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{245}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
 }
 
 func (x *GetUserRequest) GetName() string {
@@ -18993,7 +19185,7 @@ type ListUsersRequest struct {
 
 func (x *ListUsersRequest) Reset() {
 	*x = ListUsersRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19005,7 +19197,7 @@ func (x *ListUsersRequest) String() string {
 func (*ListUsersRequest) ProtoMessage() {}
 
 func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[246]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19018,7 +19210,7 @@ func (x *ListUsersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersRequest.ProtoReflect.Descriptor instead.
 func (*ListUsersRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{246}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
 }
 
 func (x *ListUsersRequest) GetAfter() string {
@@ -19046,7 +19238,7 @@ type ListUsersReply struct {
 
 func (x *ListUsersReply) Reset() {
 	*x = ListUsersReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19058,7 +19250,7 @@ func (x *ListUsersReply) String() string {
 func (*ListUsersReply) ProtoMessage() {}
 
 func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[247]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19071,7 +19263,7 @@ func (x *ListUsersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListUsersReply.ProtoReflect.Descriptor instead.
 func (*ListUsersReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{247}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
 }
 
 func (x *ListUsersReply) GetUsers() []*User {
@@ -19094,7 +19286,7 @@ type AddGrantsRequest struct {
 
 func (x *AddGrantsRequest) Reset() {
 	*x = AddGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19106,7 +19298,7 @@ func (x *AddGrantsRequest) String() string {
 func (*AddGrantsRequest) ProtoMessage() {}
 
 func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[248]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19119,7 +19311,7 @@ func (x *AddGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddGrantsRequest.ProtoReflect.Descriptor instead.
 func (*AddGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{248}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
 }
 
 func (x *AddGrantsRequest) GetName() string {
@@ -19149,7 +19341,7 @@ type RemoveGrantsRequest struct {
 
 func (x *RemoveGrantsRequest) Reset() {
 	*x = RemoveGrantsRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19161,7 +19353,7 @@ func (x *RemoveGrantsRequest) String() string {
 func (*RemoveGrantsRequest) ProtoMessage() {}
 
 func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[249]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19174,7 +19366,7 @@ func (x *RemoveGrantsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveGrantsRequest.ProtoReflect.Descriptor instead.
 func (*RemoveGrantsRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{249}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
 }
 
 func (x *RemoveGrantsRequest) GetName() string {
@@ -19208,7 +19400,7 @@ type SetAuthModeRequest struct {
 
 func (x *SetAuthModeRequest) Reset() {
 	*x = SetAuthModeRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19220,7 +19412,7 @@ func (x *SetAuthModeRequest) String() string {
 func (*SetAuthModeRequest) ProtoMessage() {}
 
 func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[250]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19233,7 +19425,7 @@ func (x *SetAuthModeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeRequest.ProtoReflect.Descriptor instead.
 func (*SetAuthModeRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{250}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
 }
 
 func (x *SetAuthModeRequest) GetMode() AuthMode {
@@ -19273,7 +19465,7 @@ type SetAuthModeReply struct {
 
 func (x *SetAuthModeReply) Reset() {
 	*x = SetAuthModeReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19285,7 +19477,7 @@ func (x *SetAuthModeReply) String() string {
 func (*SetAuthModeReply) ProtoMessage() {}
 
 func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[251]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19298,7 +19490,7 @@ func (x *SetAuthModeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAuthModeReply.ProtoReflect.Descriptor instead.
 func (*SetAuthModeReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{251}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
 }
 
 // Returns the authorization mode, and the caller's identity and grants.
@@ -19310,7 +19502,7 @@ type GetAuthStatusRequest struct {
 
 func (x *GetAuthStatusRequest) Reset() {
 	*x = GetAuthStatusRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19322,7 +19514,7 @@ func (x *GetAuthStatusRequest) String() string {
 func (*GetAuthStatusRequest) ProtoMessage() {}
 
 func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[252]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19335,7 +19527,7 @@ func (x *GetAuthStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{252}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
 }
 
 // The mode and the caller.
@@ -19357,7 +19549,7 @@ type GetAuthStatusReply struct {
 
 func (x *GetAuthStatusReply) Reset() {
 	*x = GetAuthStatusReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19369,7 +19561,7 @@ func (x *GetAuthStatusReply) String() string {
 func (*GetAuthStatusReply) ProtoMessage() {}
 
 func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[253]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19382,7 +19574,7 @@ func (x *GetAuthStatusReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthStatusReply.ProtoReflect.Descriptor instead.
 func (*GetAuthStatusReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{253}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
 }
 
 func (x *GetAuthStatusReply) GetMode() AuthMode {
@@ -19438,7 +19630,7 @@ type GetPermissionRequest struct {
 
 func (x *GetPermissionRequest) Reset() {
 	*x = GetPermissionRequest{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19450,7 +19642,7 @@ func (x *GetPermissionRequest) String() string {
 func (*GetPermissionRequest) ProtoMessage() {}
 
 func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[254]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[256]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19463,7 +19655,7 @@ func (x *GetPermissionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionRequest.ProtoReflect.Descriptor instead.
 func (*GetPermissionRequest) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{254}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{256}
 }
 
 func (x *GetPermissionRequest) GetPermission() string {
@@ -19507,7 +19699,7 @@ type GetPermissionReply struct {
 
 func (x *GetPermissionReply) Reset() {
 	*x = GetPermissionReply{}
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -19519,7 +19711,7 @@ func (x *GetPermissionReply) String() string {
 func (*GetPermissionReply) ProtoMessage() {}
 
 func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_tallymq_proto_admin_proto_msgTypes[255]
+	mi := &file_tallymq_proto_admin_proto_msgTypes[257]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -19532,7 +19724,7 @@ func (x *GetPermissionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPermissionReply.ProtoReflect.Descriptor instead.
 func (*GetPermissionReply) Descriptor() ([]byte, []int) {
-	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{255}
+	return file_tallymq_proto_admin_proto_rawDescGZIP(), []int{257}
 }
 
 func (x *GetPermissionReply) GetGranted() bool {
@@ -20504,7 +20696,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xb4\f\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xc5\r\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x17\n" +
@@ -20546,9 +20738,24 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05setup\x18< \x01(\v2\x15.tallymq.v1.NodeSetupR\x05setup\x12(\n" +
 	"\x04load\x18= \x01(\v2\x14.tallymq.v1.NodeLoadR\x04load\x123\n" +
 	"\aupgrade\x18> \x01(\v2\x19.tallymq.v1.UpgradeStatusR\aupgrade\x12I\n" +
-	"\x11stalled_consumers\x18? \x03(\v2\x1c.tallymq.v1.StalledConsumersR\x10stalledConsumersB\x0e\n" +
+	"\x11stalled_consumers\x18? \x03(\v2\x1c.tallymq.v1.StalledConsumersR\x10stalledConsumers\x12<\n" +
+	"\runread_topics\x18@ \x03(\v2\x17.tallymq.v1.UnreadTopicR\funreadTopics\x12Q\n" +
+	"\x14expiring_credentials\x18A \x03(\v2\x1e.tallymq.v1.ExpiringCredentialR\x13expiringCredentialsB\x0e\n" +
 	"\f_state_bytesB\x0f\n" +
-	"\r_disk_full_ms\"\x80\x01\n" +
+	"\r_disk_full_ms\"Z\n" +
+	"\vUnreadTopic\x12\x14\n" +
+	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
+	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1f\n" +
+	"\vduration_ms\x18\x03 \x01(\x04R\n" +
+	"durationMs\"\x92\x01\n" +
+	"\x12ExpiringCredential\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1e\n" +
+	"\n" +
+	"credential\x18\x02 \x01(\tR\n" +
+	"credential\x12&\n" +
+	"\x0fexpires_time_ms\x18\x03 \x01(\x03R\rexpiresTimeMs\x12 \n" +
+	"\fused_time_ms\x18\x04 \x01(\x03R\n" +
+	"usedTimeMs\"\x80\x01\n" +
 	"\rUpgradeStatus\x12\x14\n" +
 	"\x05holds\x18\x01 \x01(\bR\x05holds\x12.\n" +
 	"\x13machine_version_max\x18\x02 \x01(\rR\x11machineVersionMax\x12)\n" +
@@ -20586,19 +20793,21 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x1f\n" +
 	"\vduration_ms\x18\x03 \x01(\x04R\n" +
-	"durationMs\"j\n" +
+	"durationMs\"\x91\x01\n" +
 	"\n" +
 	"BlockedKey\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12%\n" +
 	"\x0etransaction_id\x18\x02 \x01(\fR\rtransactionId\x12\x1f\n" +
 	"\vduration_ms\x18\x03 \x01(\x04R\n" +
-	"durationMs\"u\n" +
+	"durationMs\x12%\n" +
+	"\x0eproducer_group\x18\x04 \x01(\tR\rproducerGroup\"\x98\x01\n" +
 	"\x10StalledConsumers\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vduration_ms\x18\x02 \x01(\x04R\n" +
 	"durationMs\x12\x14\n" +
 	"\x05topic\x18\x03 \x01(\tR\x05topic\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"E\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\x12!\n" +
+	"\fother_topics\x18\x05 \x03(\tR\votherTopics\"E\n" +
 	"\fStalledGroup\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x1f\n" +
 	"\vduration_ms\x18\x02 \x01(\x04R\n" +
@@ -20660,7 +20869,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fhttp_address\x18\x03 \x01(\tR\vhttpAddress\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\tR\aversion\x12\x1b\n" +
 	"\tuptime_ms\x18\x05 \x01(\x04R\buptimeMs\x12#\n" +
-	"\radmits_anyone\x18\x06 \x01(\bR\fadmitsAnyone\"\x8f\x02\n" +
+	"\radmits_anyone\x18\x06 \x01(\bR\fadmitsAnyone\"\xa7\x02\n" +
 	"\bGroupLag\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x14\n" +
 	"\x05topic\x18\x02 \x01(\tR\x05topic\x12\x1a\n" +
@@ -20670,7 +20879,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\bdrain_ms\x18\x06 \x01(\x04H\x00R\adrainMs\x88\x01\x01\x12!\n" +
 	"\fnot_draining\x18\a \x01(\bR\vnotDraining\x12\"\n" +
 	"\n" +
-	"overdue_ms\x18\b \x01(\x04H\x01R\toverdueMs\x88\x01\x01B\v\n" +
+	"overdue_ms\x18\b \x01(\x04H\x01R\toverdueMs\x88\x01\x01\x12\x16\n" +
+	"\x06paused\x18\t \x01(\bR\x06pausedB\v\n" +
 	"\t_drain_msB\r\n" +
 	"\v_overdue_ms\"G\n" +
 	"\x10DeadLetterCounts\x123\n" +
@@ -20897,13 +21107,14 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\aUserKey\x12\x15\n" +
 	"\x06key_id\x18\x01 \x01(\tR\x05keyId\x12&\n" +
 	"\x0fcreated_time_ms\x18\x02 \x01(\x03R\rcreatedTimeMs\x12&\n" +
-	"\x0fexpires_time_ms\x18\x03 \x01(\x03R\rexpiresTimeMs\"\xc2\x01\n" +
+	"\x0fexpires_time_ms\x18\x03 \x01(\x03R\rexpiresTimeMs\"\xfe\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12&\n" +
 	"\x0fcreated_time_ms\x18\x02 \x01(\x03R\rcreatedTimeMs\x12'\n" +
 	"\x04keys\x18\x03 \x03(\v2\x13.tallymq.v1.UserKeyR\x04keys\x12)\n" +
 	"\x06grants\x18\x04 \x03(\v2\x11.tallymq.v1.GrantR\x06grants\x12*\n" +
-	"\x11suspended_time_ms\x18\x05 \x01(\x03R\x0fsuspendedTimeMs\"1\n" +
+	"\x11suspended_time_ms\x18\x05 \x01(\x03R\x0fsuspendedTimeMs\x12:\n" +
+	"\bexpiring\x18\x06 \x03(\v2\x1e.tallymq.v1.ExpiringCredentialR\bexpiring\"1\n" +
 	"\tUserReply\x12$\n" +
 	"\x04user\x18\x01 \x01(\v2\x10.tallymq.v1.UserR\x04user\"\xa3\x01\n" +
 	"\x11CreateUserRequest\x12\x12\n" +
@@ -21220,7 +21431,7 @@ func file_tallymq_proto_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_tallymq_proto_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 17)
-var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 256)
+var file_tallymq_proto_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 258)
 var file_tallymq_proto_admin_proto_goTypes = []any{
 	(TopicClass)(0),                       // 0: tallymq.v1.TopicClass
 	(TopicOrder)(0),                       // 1: tallymq.v1.TopicOrder
@@ -21399,106 +21610,108 @@ var file_tallymq_proto_admin_proto_goTypes = []any{
 	(*GetNodeRequest)(nil),                // 174: tallymq.v1.GetNodeRequest
 	(*GetNodeReply)(nil),                  // 175: tallymq.v1.GetNodeReply
 	(*NodeReport)(nil),                    // 176: tallymq.v1.NodeReport
-	(*UpgradeStatus)(nil),                 // 177: tallymq.v1.UpgradeStatus
-	(*NodeLoad)(nil),                      // 178: tallymq.v1.NodeLoad
-	(*BusyTopic)(nil),                     // 179: tallymq.v1.BusyTopic
-	(*NodeSetup)(nil),                     // 180: tallymq.v1.NodeSetup
-	(*NodeZone)(nil),                      // 181: tallymq.v1.NodeZone
-	(*DiskStatus)(nil),                    // 182: tallymq.v1.DiskStatus
-	(*StalledReplica)(nil),                // 183: tallymq.v1.StalledReplica
-	(*BlockedKey)(nil),                    // 184: tallymq.v1.BlockedKey
-	(*StalledConsumers)(nil),              // 185: tallymq.v1.StalledConsumers
-	(*StalledGroup)(nil),                  // 186: tallymq.v1.StalledGroup
-	(*UnprotectedGroup)(nil),              // 187: tallymq.v1.UnprotectedGroup
-	(*GetHistoryRequest)(nil),             // 188: tallymq.v1.GetHistoryRequest
-	(*GetHistoryReply)(nil),               // 189: tallymq.v1.GetHistoryReply
-	(*HistorySample)(nil),                 // 190: tallymq.v1.HistorySample
-	(*GetFlowsRequest)(nil),               // 191: tallymq.v1.GetFlowsRequest
-	(*GetFlowsReply)(nil),                 // 192: tallymq.v1.GetFlowsReply
-	(*ProducerFlow)(nil),                  // 193: tallymq.v1.ProducerFlow
-	(*ConsumerFlow)(nil),                  // 194: tallymq.v1.ConsumerFlow
-	(*GatewayStatus)(nil),                 // 195: tallymq.v1.GatewayStatus
-	(*GroupLag)(nil),                      // 196: tallymq.v1.GroupLag
-	(*DeadLetterCounts)(nil),              // 197: tallymq.v1.DeadLetterCounts
-	(*DeadLetterCount)(nil),               // 198: tallymq.v1.DeadLetterCount
-	(*CertificateStatus)(nil),             // 199: tallymq.v1.CertificateStatus
-	(*ListShardsRequest)(nil),             // 200: tallymq.v1.ListShardsRequest
-	(*ListShardsReply)(nil),               // 201: tallymq.v1.ListShardsReply
-	(*BeginBackupRequest)(nil),            // 202: tallymq.v1.BeginBackupRequest
-	(*BeginBackupReply)(nil),              // 203: tallymq.v1.BeginBackupReply
-	(*BackupShard)(nil),                   // 204: tallymq.v1.BackupShard
-	(*ConfirmBackupRequest)(nil),          // 205: tallymq.v1.ConfirmBackupRequest
-	(*ConfirmBackupReply)(nil),            // 206: tallymq.v1.ConfirmBackupReply
-	(*GetBackupPageRequest)(nil),          // 207: tallymq.v1.GetBackupPageRequest
-	(*GetBackupPageReply)(nil),            // 208: tallymq.v1.GetBackupPageReply
-	(*EndBackupRequest)(nil),              // 209: tallymq.v1.EndBackupRequest
-	(*EndBackupReply)(nil),                // 210: tallymq.v1.EndBackupReply
-	(*GetShardRequest)(nil),               // 211: tallymq.v1.GetShardRequest
-	(*GetShardReply)(nil),                 // 212: tallymq.v1.GetShardReply
-	(*ShardReport)(nil),                   // 213: tallymq.v1.ShardReport
-	(*PeerCopy)(nil),                      // 214: tallymq.v1.PeerCopy
-	(*Operation)(nil),                     // 215: tallymq.v1.Operation
-	(*PlanStep)(nil),                      // 216: tallymq.v1.PlanStep
-	(*AddNodeRequest)(nil),                // 217: tallymq.v1.AddNodeRequest
-	(*AddNodeReply)(nil),                  // 218: tallymq.v1.AddNodeReply
-	(*RemoveNodeRequest)(nil),             // 219: tallymq.v1.RemoveNodeRequest
-	(*RemoveNodeReply)(nil),               // 220: tallymq.v1.RemoveNodeReply
-	(*ReplaceNodeRequest)(nil),            // 221: tallymq.v1.ReplaceNodeRequest
-	(*ReplaceNodeReply)(nil),              // 222: tallymq.v1.ReplaceNodeReply
-	(*TransferShardRequest)(nil),          // 223: tallymq.v1.TransferShardRequest
-	(*TransferShardReply)(nil),            // 224: tallymq.v1.TransferShardReply
-	(*SyncShardTimeRequest)(nil),          // 225: tallymq.v1.SyncShardTimeRequest
-	(*SyncShardTimeReply)(nil),            // 226: tallymq.v1.SyncShardTimeReply
-	(*ResizeClusterRequest)(nil),          // 227: tallymq.v1.ResizeClusterRequest
-	(*ResizeClusterReply)(nil),            // 228: tallymq.v1.ResizeClusterReply
-	(*SetZonesRequest)(nil),               // 229: tallymq.v1.SetZonesRequest
-	(*SetZonesReply)(nil),                 // 230: tallymq.v1.SetZonesReply
-	(*FinishUpgradeRequest)(nil),          // 231: tallymq.v1.FinishUpgradeRequest
-	(*FinishUpgradeReply)(nil),            // 232: tallymq.v1.FinishUpgradeReply
-	(*DrainNodeRequest)(nil),              // 233: tallymq.v1.DrainNodeRequest
-	(*DrainNodeReply)(nil),                // 234: tallymq.v1.DrainNodeReply
-	(*UndrainNodeRequest)(nil),            // 235: tallymq.v1.UndrainNodeRequest
-	(*UndrainNodeReply)(nil),              // 236: tallymq.v1.UndrainNodeReply
-	(*ListOperationsRequest)(nil),         // 237: tallymq.v1.ListOperationsRequest
-	(*ListOperationsReply)(nil),           // 238: tallymq.v1.ListOperationsReply
-	(*GetOperationRequest)(nil),           // 239: tallymq.v1.GetOperationRequest
-	(*GetOperationReply)(nil),             // 240: tallymq.v1.GetOperationReply
-	(*CancelOperationRequest)(nil),        // 241: tallymq.v1.CancelOperationRequest
-	(*CancelOperationReply)(nil),          // 242: tallymq.v1.CancelOperationReply
-	(*GetAuthorityRequest)(nil),           // 243: tallymq.v1.GetAuthorityRequest
-	(*GetAuthorityReply)(nil),             // 244: tallymq.v1.GetAuthorityReply
-	(*JoinRequest)(nil),                   // 245: tallymq.v1.JoinRequest
-	(*JoinReply)(nil),                     // 246: tallymq.v1.JoinReply
-	(*Setting)(nil),                       // 247: tallymq.v1.Setting
-	(*Grant)(nil),                         // 248: tallymq.v1.Grant
-	(*UserKey)(nil),                       // 249: tallymq.v1.UserKey
-	(*User)(nil),                          // 250: tallymq.v1.User
-	(*UserReply)(nil),                     // 251: tallymq.v1.UserReply
-	(*CreateUserRequest)(nil),             // 252: tallymq.v1.CreateUserRequest
-	(*AddUserKeyRequest)(nil),             // 253: tallymq.v1.AddUserKeyRequest
-	(*DeleteUserKeyRequest)(nil),          // 254: tallymq.v1.DeleteUserKeyRequest
-	(*DeleteUserRequest)(nil),             // 255: tallymq.v1.DeleteUserRequest
-	(*DeleteUserReply)(nil),               // 256: tallymq.v1.DeleteUserReply
-	(*SuspendUserRequest)(nil),            // 257: tallymq.v1.SuspendUserRequest
-	(*ResumeUserRequest)(nil),             // 258: tallymq.v1.ResumeUserRequest
-	(*UpdateDefaultQuotasRequest)(nil),    // 259: tallymq.v1.UpdateDefaultQuotasRequest
-	(*GetDefaultQuotasRequest)(nil),       // 260: tallymq.v1.GetDefaultQuotasRequest
-	(*DefaultQuotasReply)(nil),            // 261: tallymq.v1.DefaultQuotasReply
-	(*GetUserRequest)(nil),                // 262: tallymq.v1.GetUserRequest
-	(*ListUsersRequest)(nil),              // 263: tallymq.v1.ListUsersRequest
-	(*ListUsersReply)(nil),                // 264: tallymq.v1.ListUsersReply
-	(*AddGrantsRequest)(nil),              // 265: tallymq.v1.AddGrantsRequest
-	(*RemoveGrantsRequest)(nil),           // 266: tallymq.v1.RemoveGrantsRequest
-	(*SetAuthModeRequest)(nil),            // 267: tallymq.v1.SetAuthModeRequest
-	(*SetAuthModeReply)(nil),              // 268: tallymq.v1.SetAuthModeReply
-	(*GetAuthStatusRequest)(nil),          // 269: tallymq.v1.GetAuthStatusRequest
-	(*GetAuthStatusReply)(nil),            // 270: tallymq.v1.GetAuthStatusReply
-	(*GetPermissionRequest)(nil),          // 271: tallymq.v1.GetPermissionRequest
-	(*GetPermissionReply)(nil),            // 272: tallymq.v1.GetPermissionReply
-	(*HandlerConflict)(nil),               // 273: tallymq.v1.HandlerConflict
-	(*Record)(nil),                        // 274: tallymq.v1.Record
-	(*Delivery)(nil),                      // 275: tallymq.v1.Delivery
-	(*Handle)(nil),                        // 276: tallymq.v1.Handle
+	(*UnreadTopic)(nil),                   // 177: tallymq.v1.UnreadTopic
+	(*ExpiringCredential)(nil),            // 178: tallymq.v1.ExpiringCredential
+	(*UpgradeStatus)(nil),                 // 179: tallymq.v1.UpgradeStatus
+	(*NodeLoad)(nil),                      // 180: tallymq.v1.NodeLoad
+	(*BusyTopic)(nil),                     // 181: tallymq.v1.BusyTopic
+	(*NodeSetup)(nil),                     // 182: tallymq.v1.NodeSetup
+	(*NodeZone)(nil),                      // 183: tallymq.v1.NodeZone
+	(*DiskStatus)(nil),                    // 184: tallymq.v1.DiskStatus
+	(*StalledReplica)(nil),                // 185: tallymq.v1.StalledReplica
+	(*BlockedKey)(nil),                    // 186: tallymq.v1.BlockedKey
+	(*StalledConsumers)(nil),              // 187: tallymq.v1.StalledConsumers
+	(*StalledGroup)(nil),                  // 188: tallymq.v1.StalledGroup
+	(*UnprotectedGroup)(nil),              // 189: tallymq.v1.UnprotectedGroup
+	(*GetHistoryRequest)(nil),             // 190: tallymq.v1.GetHistoryRequest
+	(*GetHistoryReply)(nil),               // 191: tallymq.v1.GetHistoryReply
+	(*HistorySample)(nil),                 // 192: tallymq.v1.HistorySample
+	(*GetFlowsRequest)(nil),               // 193: tallymq.v1.GetFlowsRequest
+	(*GetFlowsReply)(nil),                 // 194: tallymq.v1.GetFlowsReply
+	(*ProducerFlow)(nil),                  // 195: tallymq.v1.ProducerFlow
+	(*ConsumerFlow)(nil),                  // 196: tallymq.v1.ConsumerFlow
+	(*GatewayStatus)(nil),                 // 197: tallymq.v1.GatewayStatus
+	(*GroupLag)(nil),                      // 198: tallymq.v1.GroupLag
+	(*DeadLetterCounts)(nil),              // 199: tallymq.v1.DeadLetterCounts
+	(*DeadLetterCount)(nil),               // 200: tallymq.v1.DeadLetterCount
+	(*CertificateStatus)(nil),             // 201: tallymq.v1.CertificateStatus
+	(*ListShardsRequest)(nil),             // 202: tallymq.v1.ListShardsRequest
+	(*ListShardsReply)(nil),               // 203: tallymq.v1.ListShardsReply
+	(*BeginBackupRequest)(nil),            // 204: tallymq.v1.BeginBackupRequest
+	(*BeginBackupReply)(nil),              // 205: tallymq.v1.BeginBackupReply
+	(*BackupShard)(nil),                   // 206: tallymq.v1.BackupShard
+	(*ConfirmBackupRequest)(nil),          // 207: tallymq.v1.ConfirmBackupRequest
+	(*ConfirmBackupReply)(nil),            // 208: tallymq.v1.ConfirmBackupReply
+	(*GetBackupPageRequest)(nil),          // 209: tallymq.v1.GetBackupPageRequest
+	(*GetBackupPageReply)(nil),            // 210: tallymq.v1.GetBackupPageReply
+	(*EndBackupRequest)(nil),              // 211: tallymq.v1.EndBackupRequest
+	(*EndBackupReply)(nil),                // 212: tallymq.v1.EndBackupReply
+	(*GetShardRequest)(nil),               // 213: tallymq.v1.GetShardRequest
+	(*GetShardReply)(nil),                 // 214: tallymq.v1.GetShardReply
+	(*ShardReport)(nil),                   // 215: tallymq.v1.ShardReport
+	(*PeerCopy)(nil),                      // 216: tallymq.v1.PeerCopy
+	(*Operation)(nil),                     // 217: tallymq.v1.Operation
+	(*PlanStep)(nil),                      // 218: tallymq.v1.PlanStep
+	(*AddNodeRequest)(nil),                // 219: tallymq.v1.AddNodeRequest
+	(*AddNodeReply)(nil),                  // 220: tallymq.v1.AddNodeReply
+	(*RemoveNodeRequest)(nil),             // 221: tallymq.v1.RemoveNodeRequest
+	(*RemoveNodeReply)(nil),               // 222: tallymq.v1.RemoveNodeReply
+	(*ReplaceNodeRequest)(nil),            // 223: tallymq.v1.ReplaceNodeRequest
+	(*ReplaceNodeReply)(nil),              // 224: tallymq.v1.ReplaceNodeReply
+	(*TransferShardRequest)(nil),          // 225: tallymq.v1.TransferShardRequest
+	(*TransferShardReply)(nil),            // 226: tallymq.v1.TransferShardReply
+	(*SyncShardTimeRequest)(nil),          // 227: tallymq.v1.SyncShardTimeRequest
+	(*SyncShardTimeReply)(nil),            // 228: tallymq.v1.SyncShardTimeReply
+	(*ResizeClusterRequest)(nil),          // 229: tallymq.v1.ResizeClusterRequest
+	(*ResizeClusterReply)(nil),            // 230: tallymq.v1.ResizeClusterReply
+	(*SetZonesRequest)(nil),               // 231: tallymq.v1.SetZonesRequest
+	(*SetZonesReply)(nil),                 // 232: tallymq.v1.SetZonesReply
+	(*FinishUpgradeRequest)(nil),          // 233: tallymq.v1.FinishUpgradeRequest
+	(*FinishUpgradeReply)(nil),            // 234: tallymq.v1.FinishUpgradeReply
+	(*DrainNodeRequest)(nil),              // 235: tallymq.v1.DrainNodeRequest
+	(*DrainNodeReply)(nil),                // 236: tallymq.v1.DrainNodeReply
+	(*UndrainNodeRequest)(nil),            // 237: tallymq.v1.UndrainNodeRequest
+	(*UndrainNodeReply)(nil),              // 238: tallymq.v1.UndrainNodeReply
+	(*ListOperationsRequest)(nil),         // 239: tallymq.v1.ListOperationsRequest
+	(*ListOperationsReply)(nil),           // 240: tallymq.v1.ListOperationsReply
+	(*GetOperationRequest)(nil),           // 241: tallymq.v1.GetOperationRequest
+	(*GetOperationReply)(nil),             // 242: tallymq.v1.GetOperationReply
+	(*CancelOperationRequest)(nil),        // 243: tallymq.v1.CancelOperationRequest
+	(*CancelOperationReply)(nil),          // 244: tallymq.v1.CancelOperationReply
+	(*GetAuthorityRequest)(nil),           // 245: tallymq.v1.GetAuthorityRequest
+	(*GetAuthorityReply)(nil),             // 246: tallymq.v1.GetAuthorityReply
+	(*JoinRequest)(nil),                   // 247: tallymq.v1.JoinRequest
+	(*JoinReply)(nil),                     // 248: tallymq.v1.JoinReply
+	(*Setting)(nil),                       // 249: tallymq.v1.Setting
+	(*Grant)(nil),                         // 250: tallymq.v1.Grant
+	(*UserKey)(nil),                       // 251: tallymq.v1.UserKey
+	(*User)(nil),                          // 252: tallymq.v1.User
+	(*UserReply)(nil),                     // 253: tallymq.v1.UserReply
+	(*CreateUserRequest)(nil),             // 254: tallymq.v1.CreateUserRequest
+	(*AddUserKeyRequest)(nil),             // 255: tallymq.v1.AddUserKeyRequest
+	(*DeleteUserKeyRequest)(nil),          // 256: tallymq.v1.DeleteUserKeyRequest
+	(*DeleteUserRequest)(nil),             // 257: tallymq.v1.DeleteUserRequest
+	(*DeleteUserReply)(nil),               // 258: tallymq.v1.DeleteUserReply
+	(*SuspendUserRequest)(nil),            // 259: tallymq.v1.SuspendUserRequest
+	(*ResumeUserRequest)(nil),             // 260: tallymq.v1.ResumeUserRequest
+	(*UpdateDefaultQuotasRequest)(nil),    // 261: tallymq.v1.UpdateDefaultQuotasRequest
+	(*GetDefaultQuotasRequest)(nil),       // 262: tallymq.v1.GetDefaultQuotasRequest
+	(*DefaultQuotasReply)(nil),            // 263: tallymq.v1.DefaultQuotasReply
+	(*GetUserRequest)(nil),                // 264: tallymq.v1.GetUserRequest
+	(*ListUsersRequest)(nil),              // 265: tallymq.v1.ListUsersRequest
+	(*ListUsersReply)(nil),                // 266: tallymq.v1.ListUsersReply
+	(*AddGrantsRequest)(nil),              // 267: tallymq.v1.AddGrantsRequest
+	(*RemoveGrantsRequest)(nil),           // 268: tallymq.v1.RemoveGrantsRequest
+	(*SetAuthModeRequest)(nil),            // 269: tallymq.v1.SetAuthModeRequest
+	(*SetAuthModeReply)(nil),              // 270: tallymq.v1.SetAuthModeReply
+	(*GetAuthStatusRequest)(nil),          // 271: tallymq.v1.GetAuthStatusRequest
+	(*GetAuthStatusReply)(nil),            // 272: tallymq.v1.GetAuthStatusReply
+	(*GetPermissionRequest)(nil),          // 273: tallymq.v1.GetPermissionRequest
+	(*GetPermissionReply)(nil),            // 274: tallymq.v1.GetPermissionReply
+	(*HandlerConflict)(nil),               // 275: tallymq.v1.HandlerConflict
+	(*Record)(nil),                        // 276: tallymq.v1.Record
+	(*Delivery)(nil),                      // 277: tallymq.v1.Delivery
+	(*Handle)(nil),                        // 278: tallymq.v1.Handle
 }
 var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	1,   // 0: tallymq.v1.TopicSettings.order:type_name -> tallymq.v1.TopicOrder
@@ -21522,8 +21735,8 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	37,  // 18: tallymq.v1.Group.options:type_name -> tallymq.v1.GroupOptions
 	38,  // 19: tallymq.v1.Group.topic_options:type_name -> tallymq.v1.GroupTopicOptions
 	46,  // 20: tallymq.v1.Group.resets:type_name -> tallymq.v1.GroupReset
-	196, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
-	273, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	198, // 21: tallymq.v1.Group.lags:type_name -> tallymq.v1.GroupLag
+	275, // 22: tallymq.v1.Group.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
 	34,  // 23: tallymq.v1.GroupTopicSettings.settings:type_name -> tallymq.v1.GroupSettings
 	37,  // 24: tallymq.v1.GroupTopicOptions.options:type_name -> tallymq.v1.GroupOptions
 	34,  // 25: tallymq.v1.PutGroupRequest.settings:type_name -> tallymq.v1.GroupSettings
@@ -21545,12 +21758,12 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	70,  // 41: tallymq.v1.TracedMessage.groups:type_name -> tallymq.v1.TracedDelivery
 	6,   // 42: tallymq.v1.TracedDelivery.state:type_name -> tallymq.v1.DeliveryState
 	4,   // 43: tallymq.v1.ScannedMessage.fate:type_name -> tallymq.v1.MessageFate
-	274, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
+	276, // 44: tallymq.v1.DeadLetter.record:type_name -> tallymq.v1.Record
 	7,   // 45: tallymq.v1.DeadLetter.overtaken:type_name -> tallymq.v1.Overtaken
-	275, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
-	275, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
+	277, // 46: tallymq.v1.BrowseReply.deliveries:type_name -> tallymq.v1.Delivery
+	277, // 47: tallymq.v1.FindMessagesReply.deliveries:type_name -> tallymq.v1.Delivery
 	115, // 48: tallymq.v1.GetMessageReply.transaction:type_name -> tallymq.v1.Transaction
-	274, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
+	276, // 49: tallymq.v1.GetMessageReply.record:type_name -> tallymq.v1.Record
 	85,  // 50: tallymq.v1.ListMqttSessionsReply.sessions:type_name -> tallymq.v1.MqttSession
 	90,  // 51: tallymq.v1.ListRetainedMessagesReply.messages:type_name -> tallymq.v1.RetainedMessage
 	95,  // 52: tallymq.v1.ListUnfinishedMessagesReply.messages:type_name -> tallymq.v1.UnfinishedMessage
@@ -21559,7 +21772,7 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	103, // 55: tallymq.v1.ListConnectionsReply.connections:type_name -> tallymq.v1.Connection
 	109, // 56: tallymq.v1.EraseDeletedReply.nodes:type_name -> tallymq.v1.NodeErasure
 	112, // 57: tallymq.v1.ListAuditRecordsReply.records:type_name -> tallymq.v1.AuditRecord
-	276, // 58: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
+	278, // 58: tallymq.v1.Transaction.handle:type_name -> tallymq.v1.Handle
 	9,   // 59: tallymq.v1.Transaction.state:type_name -> tallymq.v1.TransactionState
 	10,  // 60: tallymq.v1.TransactionEvent.kind:type_name -> tallymq.v1.TransactionEventKind
 	115, // 61: tallymq.v1.ListTransactionsReply.transactions:type_name -> tallymq.v1.Transaction
@@ -21597,273 +21810,276 @@ var file_tallymq_proto_admin_proto_depIdxs = []int32{
 	170, // 93: tallymq.v1.ListNodesReply.nodes:type_name -> tallymq.v1.NodeStatus
 	170, // 94: tallymq.v1.GetNodeReply.node:type_name -> tallymq.v1.NodeStatus
 	176, // 95: tallymq.v1.GetNodeReply.report:type_name -> tallymq.v1.NodeReport
-	199, // 96: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
-	197, // 97: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
-	196, // 98: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
-	195, // 99: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
-	186, // 100: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
-	186, // 101: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
-	182, // 102: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
+	201, // 96: tallymq.v1.NodeReport.certificates:type_name -> tallymq.v1.CertificateStatus
+	199, // 97: tallymq.v1.NodeReport.dead_letters:type_name -> tallymq.v1.DeadLetterCounts
+	198, // 98: tallymq.v1.NodeReport.group_lags:type_name -> tallymq.v1.GroupLag
+	197, // 99: tallymq.v1.NodeReport.gateways:type_name -> tallymq.v1.GatewayStatus
+	188, // 100: tallymq.v1.NodeReport.silent_producers:type_name -> tallymq.v1.StalledGroup
+	188, // 101: tallymq.v1.NodeReport.idle_consumers:type_name -> tallymq.v1.StalledGroup
+	184, // 102: tallymq.v1.NodeReport.disk:type_name -> tallymq.v1.DiskStatus
 	106, // 103: tallymq.v1.NodeReport.largest_topics:type_name -> tallymq.v1.TopicSpace
-	183, // 104: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
-	184, // 105: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
-	273, // 106: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
-	187, // 107: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
-	180, // 108: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
-	178, // 109: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
-	177, // 110: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
-	185, // 111: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
-	179, // 112: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
-	181, // 113: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
-	190, // 114: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
-	193, // 115: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
-	194, // 116: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
-	198, // 117: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
-	213, // 118: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
-	204, // 119: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
-	12,  // 120: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
-	213, // 121: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
-	171, // 122: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
-	214, // 123: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
-	13,  // 124: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
-	14,  // 125: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
-	15,  // 126: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
-	216, // 127: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	215, // 128: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
-	216, // 129: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	215, // 130: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
-	216, // 131: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	215, // 132: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
-	216, // 133: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
-	216, // 134: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
-	181, // 135: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
-	216, // 136: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
-	216, // 137: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
-	215, // 138: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
-	215, // 139: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
-	216, // 140: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
-	215, // 141: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
-	170, // 142: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
-	247, // 143: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
-	249, // 144: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
-	248, // 145: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
-	250, // 146: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
-	152, // 147: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
-	152, // 148: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
-	250, // 149: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
-	248, // 150: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	248, // 151: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
-	16,  // 152: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
-	16,  // 153: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
-	248, // 154: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
-	16,  // 155: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
-	20,  // 156: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
-	22,  // 157: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
-	24,  // 158: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
-	30,  // 159: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
-	26,  // 160: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
-	28,  // 161: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
-	40,  // 162: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
-	42,  // 163: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
-	44,  // 164: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
-	48,  // 165: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
-	50,  // 166: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
-	52,  // 167: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
-	54,  // 168: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
-	93,  // 169: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
-	96,  // 170: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
-	56,  // 171: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
-	58,  // 172: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
-	60,  // 173: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
-	62,  // 174: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
-	63,  // 175: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
-	74,  // 176: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
-	66,  // 177: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
-	67,  // 178: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
-	64,  // 179: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
-	72,  // 180: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
-	77,  // 181: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
-	98,  // 182: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
-	113, // 183: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
-	79,  // 184: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
-	81,  // 185: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
-	117, // 186: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
-	119, // 187: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
-	121, // 188: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
-	123, // 189: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
-	83,  // 190: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
-	86,  // 191: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
-	88,  // 192: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
-	91,  // 193: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
-	127, // 194: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
-	130, // 195: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
-	128, // 196: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
-	132, // 197: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
-	134, // 198: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
-	137, // 199: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
-	144, // 200: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
-	145, // 201: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
-	148, // 202: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
-	146, // 203: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
-	150, // 204: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
-	154, // 205: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
-	156, // 206: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
-	158, // 207: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
-	160, // 208: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
-	162, // 209: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
-	164, // 210: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
-	166, // 211: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
-	259, // 212: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
-	260, // 213: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
-	252, // 214: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
-	263, // 215: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
-	262, // 216: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
-	255, // 217: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
-	257, // 218: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
-	258, // 219: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
-	253, // 220: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
-	254, // 221: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
-	265, // 222: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
-	266, // 223: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
-	267, // 224: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
-	269, // 225: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
-	271, // 226: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
-	168, // 227: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
-	172, // 228: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
-	174, // 229: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
-	188, // 230: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
-	191, // 231: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
-	202, // 232: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
-	205, // 233: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
-	207, // 234: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
-	209, // 235: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
-	200, // 236: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
-	211, // 237: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
-	217, // 238: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
-	219, // 239: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
-	221, // 240: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
-	223, // 241: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
-	225, // 242: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
-	227, // 243: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
-	229, // 244: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
-	231, // 245: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
-	233, // 246: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
-	235, // 247: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
-	237, // 248: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
-	110, // 249: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
-	101, // 250: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
-	104, // 251: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
-	107, // 252: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
-	239, // 253: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
-	241, // 254: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
-	243, // 255: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
-	245, // 256: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
-	21,  // 257: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
-	23,  // 258: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
-	25,  // 259: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
-	31,  // 260: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
-	27,  // 261: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
-	29,  // 262: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
-	41,  // 263: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
-	43,  // 264: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
-	45,  // 265: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
-	49,  // 266: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
-	51,  // 267: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
-	53,  // 268: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
-	55,  // 269: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
-	94,  // 270: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
-	97,  // 271: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
-	57,  // 272: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
-	59,  // 273: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
-	61,  // 274: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
-	75,  // 275: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	75,  // 276: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
-	75,  // 277: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
-	68,  // 278: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
-	68,  // 279: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
-	65,  // 280: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
-	73,  // 281: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
-	78,  // 282: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
-	99,  // 283: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
-	114, // 284: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
-	80,  // 285: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
-	82,  // 286: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
-	118, // 287: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
-	120, // 288: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
-	122, // 289: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
-	124, // 290: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
-	84,  // 291: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
-	87,  // 292: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
-	89,  // 293: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
-	92,  // 294: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
-	129, // 295: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
-	131, // 296: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
-	129, // 297: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
-	133, // 298: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
-	135, // 299: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
-	142, // 300: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
-	147, // 301: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
-	147, // 302: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
-	149, // 303: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
-	147, // 304: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
-	151, // 305: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
-	155, // 306: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
-	157, // 307: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
-	159, // 308: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
-	161, // 309: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
-	163, // 310: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
-	165, // 311: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
-	167, // 312: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
-	261, // 313: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	261, // 314: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
-	251, // 315: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
-	264, // 316: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
-	251, // 317: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
-	256, // 318: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
-	251, // 319: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
-	251, // 320: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
-	251, // 321: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
-	251, // 322: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
-	251, // 323: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
-	251, // 324: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
-	268, // 325: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
-	270, // 326: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
-	272, // 327: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
-	169, // 328: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
-	173, // 329: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
-	175, // 330: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
-	189, // 331: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
-	192, // 332: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
-	203, // 333: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
-	206, // 334: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
-	208, // 335: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
-	210, // 336: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
-	201, // 337: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
-	212, // 338: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
-	218, // 339: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
-	220, // 340: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
-	222, // 341: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
-	224, // 342: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
-	226, // 343: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
-	228, // 344: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
-	230, // 345: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
-	232, // 346: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
-	234, // 347: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
-	236, // 348: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
-	238, // 349: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
-	111, // 350: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
-	102, // 351: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
-	105, // 352: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
-	108, // 353: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
-	240, // 354: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
-	242, // 355: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
-	244, // 356: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
-	246, // 357: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
-	257, // [257:358] is the sub-list for method output_type
-	156, // [156:257] is the sub-list for method input_type
-	156, // [156:156] is the sub-list for extension type_name
-	156, // [156:156] is the sub-list for extension extendee
-	0,   // [0:156] is the sub-list for field type_name
+	185, // 104: tallymq.v1.NodeReport.stalled_replicas:type_name -> tallymq.v1.StalledReplica
+	186, // 105: tallymq.v1.NodeReport.blocked_keys:type_name -> tallymq.v1.BlockedKey
+	275, // 106: tallymq.v1.NodeReport.handler_conflicts:type_name -> tallymq.v1.HandlerConflict
+	189, // 107: tallymq.v1.NodeReport.unprotected_groups:type_name -> tallymq.v1.UnprotectedGroup
+	182, // 108: tallymq.v1.NodeReport.setup:type_name -> tallymq.v1.NodeSetup
+	180, // 109: tallymq.v1.NodeReport.load:type_name -> tallymq.v1.NodeLoad
+	179, // 110: tallymq.v1.NodeReport.upgrade:type_name -> tallymq.v1.UpgradeStatus
+	187, // 111: tallymq.v1.NodeReport.stalled_consumers:type_name -> tallymq.v1.StalledConsumers
+	177, // 112: tallymq.v1.NodeReport.unread_topics:type_name -> tallymq.v1.UnreadTopic
+	178, // 113: tallymq.v1.NodeReport.expiring_credentials:type_name -> tallymq.v1.ExpiringCredential
+	181, // 114: tallymq.v1.NodeLoad.busy_topics:type_name -> tallymq.v1.BusyTopic
+	183, // 115: tallymq.v1.NodeSetup.member_zones:type_name -> tallymq.v1.NodeZone
+	192, // 116: tallymq.v1.GetHistoryReply.samples:type_name -> tallymq.v1.HistorySample
+	195, // 117: tallymq.v1.GetFlowsReply.producers:type_name -> tallymq.v1.ProducerFlow
+	196, // 118: tallymq.v1.GetFlowsReply.consumers:type_name -> tallymq.v1.ConsumerFlow
+	200, // 119: tallymq.v1.DeadLetterCounts.groups:type_name -> tallymq.v1.DeadLetterCount
+	215, // 120: tallymq.v1.ListShardsReply.shards:type_name -> tallymq.v1.ShardReport
+	206, // 121: tallymq.v1.BeginBackupReply.shards:type_name -> tallymq.v1.BackupShard
+	12,  // 122: tallymq.v1.GetBackupPageRequest.part:type_name -> tallymq.v1.BackupPart
+	215, // 123: tallymq.v1.GetShardReply.shard:type_name -> tallymq.v1.ShardReport
+	171, // 124: tallymq.v1.ShardReport.status:type_name -> tallymq.v1.ShardStatus
+	216, // 125: tallymq.v1.ShardReport.peers:type_name -> tallymq.v1.PeerCopy
+	13,  // 126: tallymq.v1.Operation.kind:type_name -> tallymq.v1.OperationKind
+	14,  // 127: tallymq.v1.Operation.stage:type_name -> tallymq.v1.OperationStage
+	15,  // 128: tallymq.v1.PlanStep.kind:type_name -> tallymq.v1.PlanStepKind
+	218, // 129: tallymq.v1.AddNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	217, // 130: tallymq.v1.AddNodeReply.operation:type_name -> tallymq.v1.Operation
+	218, // 131: tallymq.v1.RemoveNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	217, // 132: tallymq.v1.RemoveNodeReply.operation:type_name -> tallymq.v1.Operation
+	218, // 133: tallymq.v1.ReplaceNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	217, // 134: tallymq.v1.ReplaceNodeReply.operation:type_name -> tallymq.v1.Operation
+	218, // 135: tallymq.v1.TransferShardReply.steps:type_name -> tallymq.v1.PlanStep
+	218, // 136: tallymq.v1.ResizeClusterReply.steps:type_name -> tallymq.v1.PlanStep
+	183, // 137: tallymq.v1.SetZonesRequest.zones:type_name -> tallymq.v1.NodeZone
+	218, // 138: tallymq.v1.SetZonesReply.steps:type_name -> tallymq.v1.PlanStep
+	218, // 139: tallymq.v1.DrainNodeReply.steps:type_name -> tallymq.v1.PlanStep
+	217, // 140: tallymq.v1.ListOperationsReply.operations:type_name -> tallymq.v1.Operation
+	217, // 141: tallymq.v1.GetOperationReply.operation:type_name -> tallymq.v1.Operation
+	218, // 142: tallymq.v1.CancelOperationReply.steps:type_name -> tallymq.v1.PlanStep
+	217, // 143: tallymq.v1.CancelOperationReply.operation:type_name -> tallymq.v1.Operation
+	170, // 144: tallymq.v1.JoinReply.nodes:type_name -> tallymq.v1.NodeStatus
+	249, // 145: tallymq.v1.JoinReply.settings:type_name -> tallymq.v1.Setting
+	251, // 146: tallymq.v1.User.keys:type_name -> tallymq.v1.UserKey
+	250, // 147: tallymq.v1.User.grants:type_name -> tallymq.v1.Grant
+	178, // 148: tallymq.v1.User.expiring:type_name -> tallymq.v1.ExpiringCredential
+	252, // 149: tallymq.v1.UserReply.user:type_name -> tallymq.v1.User
+	152, // 150: tallymq.v1.UpdateDefaultQuotasRequest.quotas:type_name -> tallymq.v1.Quotas
+	152, // 151: tallymq.v1.DefaultQuotasReply.quotas:type_name -> tallymq.v1.Quotas
+	252, // 152: tallymq.v1.ListUsersReply.users:type_name -> tallymq.v1.User
+	250, // 153: tallymq.v1.AddGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	250, // 154: tallymq.v1.RemoveGrantsRequest.grants:type_name -> tallymq.v1.Grant
+	16,  // 155: tallymq.v1.SetAuthModeRequest.mode:type_name -> tallymq.v1.AuthMode
+	16,  // 156: tallymq.v1.GetAuthStatusReply.mode:type_name -> tallymq.v1.AuthMode
+	250, // 157: tallymq.v1.GetAuthStatusReply.grants:type_name -> tallymq.v1.Grant
+	16,  // 158: tallymq.v1.GetPermissionReply.mode:type_name -> tallymq.v1.AuthMode
+	20,  // 159: tallymq.v1.Admin.CreateTopic:input_type -> tallymq.v1.CreateTopicRequest
+	22,  // 160: tallymq.v1.Admin.UpdateTopic:input_type -> tallymq.v1.UpdateTopicRequest
+	24,  // 161: tallymq.v1.Admin.DeleteTopic:input_type -> tallymq.v1.DeleteTopicRequest
+	30,  // 162: tallymq.v1.Admin.PurgeTopic:input_type -> tallymq.v1.PurgeTopicRequest
+	26,  // 163: tallymq.v1.Admin.ListTopics:input_type -> tallymq.v1.ListTopicsRequest
+	28,  // 164: tallymq.v1.Admin.GetTopic:input_type -> tallymq.v1.GetTopicRequest
+	40,  // 165: tallymq.v1.Admin.PutGroup:input_type -> tallymq.v1.PutGroupRequest
+	42,  // 166: tallymq.v1.Admin.UpdateGroup:input_type -> tallymq.v1.UpdateGroupRequest
+	44,  // 167: tallymq.v1.Admin.ResetGroup:input_type -> tallymq.v1.ResetGroupRequest
+	48,  // 168: tallymq.v1.Admin.ListGroups:input_type -> tallymq.v1.ListGroupsRequest
+	50,  // 169: tallymq.v1.Admin.GetGroup:input_type -> tallymq.v1.GetGroupRequest
+	52,  // 170: tallymq.v1.Admin.DeleteGroup:input_type -> tallymq.v1.DeleteGroupRequest
+	54,  // 171: tallymq.v1.Admin.LeaveTopic:input_type -> tallymq.v1.LeaveTopicRequest
+	93,  // 172: tallymq.v1.Admin.ListUnfinishedMessages:input_type -> tallymq.v1.ListUnfinishedMessagesRequest
+	96,  // 173: tallymq.v1.Admin.RetryMessages:input_type -> tallymq.v1.RetryMessagesRequest
+	56,  // 174: tallymq.v1.Admin.ListDeadLetters:input_type -> tallymq.v1.ListDeadLettersRequest
+	58,  // 175: tallymq.v1.Admin.DeleteDeadLetters:input_type -> tallymq.v1.DeleteDeadLettersRequest
+	60,  // 176: tallymq.v1.Admin.BrowseDeadLetters:input_type -> tallymq.v1.BrowseDeadLettersRequest
+	62,  // 177: tallymq.v1.Admin.RedriveDeadLetters:input_type -> tallymq.v1.RedriveDeadLettersRequest
+	63,  // 178: tallymq.v1.Admin.RedriveUnlessOvertaken:input_type -> tallymq.v1.RedriveUnlessOvertakenRequest
+	74,  // 179: tallymq.v1.Admin.DiscardDeadLetters:input_type -> tallymq.v1.DiscardDeadLettersRequest
+	66,  // 180: tallymq.v1.Admin.TraceTransactions:input_type -> tallymq.v1.TraceTransactionsRequest
+	67,  // 181: tallymq.v1.Admin.TraceQueue:input_type -> tallymq.v1.TraceQueueRequest
+	64,  // 182: tallymq.v1.Admin.ScanGroup:input_type -> tallymq.v1.ScanGroupRequest
+	72,  // 183: tallymq.v1.Admin.RedeliverMessages:input_type -> tallymq.v1.RedeliverMessagesRequest
+	77,  // 184: tallymq.v1.Admin.Browse:input_type -> tallymq.v1.BrowseRequest
+	98,  // 185: tallymq.v1.Admin.ListDelayedMessages:input_type -> tallymq.v1.ListDelayedMessagesRequest
+	113, // 186: tallymq.v1.Admin.CancelMessage:input_type -> tallymq.v1.CancelMessageRequest
+	79,  // 187: tallymq.v1.Admin.FindMessages:input_type -> tallymq.v1.FindMessagesRequest
+	81,  // 188: tallymq.v1.Admin.GetMessage:input_type -> tallymq.v1.GetMessageRequest
+	117, // 189: tallymq.v1.Admin.ListTransactions:input_type -> tallymq.v1.ListTransactionsRequest
+	119, // 190: tallymq.v1.Admin.GetTransaction:input_type -> tallymq.v1.GetTransactionRequest
+	121, // 191: tallymq.v1.Admin.CheckTransaction:input_type -> tallymq.v1.CheckTransactionRequest
+	123, // 192: tallymq.v1.Admin.DecideTransaction:input_type -> tallymq.v1.DecideTransactionRequest
+	83,  // 193: tallymq.v1.Admin.ListMqttSessions:input_type -> tallymq.v1.ListMqttSessionsRequest
+	86,  // 194: tallymq.v1.Admin.DeleteMqttSession:input_type -> tallymq.v1.DeleteMqttSessionRequest
+	88,  // 195: tallymq.v1.Admin.ListRetainedMessages:input_type -> tallymq.v1.ListRetainedMessagesRequest
+	91,  // 196: tallymq.v1.Admin.DeleteRetainedMessage:input_type -> tallymq.v1.DeleteRetainedMessageRequest
+	127, // 197: tallymq.v1.Admin.CreateMirror:input_type -> tallymq.v1.CreateMirrorRequest
+	130, // 198: tallymq.v1.Admin.ListMirrors:input_type -> tallymq.v1.ListMirrorsRequest
+	128, // 199: tallymq.v1.Admin.GetMirror:input_type -> tallymq.v1.GetMirrorRequest
+	132, // 200: tallymq.v1.Admin.DeleteMirror:input_type -> tallymq.v1.DeleteMirrorRequest
+	134, // 201: tallymq.v1.Admin.GetMirrorSource:input_type -> tallymq.v1.GetMirrorSourceRequest
+	137, // 202: tallymq.v1.Admin.BrowseForMirror:input_type -> tallymq.v1.BrowseForMirrorRequest
+	144, // 203: tallymq.v1.Admin.CreateWebhook:input_type -> tallymq.v1.CreateWebhookRequest
+	145, // 204: tallymq.v1.Admin.UpdateWebhook:input_type -> tallymq.v1.UpdateWebhookRequest
+	148, // 205: tallymq.v1.Admin.DeleteWebhook:input_type -> tallymq.v1.DeleteWebhookRequest
+	146, // 206: tallymq.v1.Admin.GetWebhook:input_type -> tallymq.v1.GetWebhookRequest
+	150, // 207: tallymq.v1.Admin.ListWebhooks:input_type -> tallymq.v1.ListWebhooksRequest
+	154, // 208: tallymq.v1.Admin.CreateTenant:input_type -> tallymq.v1.CreateTenantRequest
+	156, // 209: tallymq.v1.Admin.UpdateTenant:input_type -> tallymq.v1.UpdateTenantRequest
+	158, // 210: tallymq.v1.Admin.DeleteTenant:input_type -> tallymq.v1.DeleteTenantRequest
+	160, // 211: tallymq.v1.Admin.ListTenants:input_type -> tallymq.v1.ListTenantsRequest
+	162, // 212: tallymq.v1.Admin.GetTenant:input_type -> tallymq.v1.GetTenantRequest
+	164, // 213: tallymq.v1.Admin.UpdateUserQuotas:input_type -> tallymq.v1.UpdateUserQuotasRequest
+	166, // 214: tallymq.v1.Admin.GetUserQuotas:input_type -> tallymq.v1.GetUserQuotasRequest
+	261, // 215: tallymq.v1.Admin.UpdateDefaultQuotas:input_type -> tallymq.v1.UpdateDefaultQuotasRequest
+	262, // 216: tallymq.v1.Admin.GetDefaultQuotas:input_type -> tallymq.v1.GetDefaultQuotasRequest
+	254, // 217: tallymq.v1.Admin.CreateUser:input_type -> tallymq.v1.CreateUserRequest
+	265, // 218: tallymq.v1.Admin.ListUsers:input_type -> tallymq.v1.ListUsersRequest
+	264, // 219: tallymq.v1.Admin.GetUser:input_type -> tallymq.v1.GetUserRequest
+	257, // 220: tallymq.v1.Admin.DeleteUser:input_type -> tallymq.v1.DeleteUserRequest
+	259, // 221: tallymq.v1.Admin.SuspendUser:input_type -> tallymq.v1.SuspendUserRequest
+	260, // 222: tallymq.v1.Admin.ResumeUser:input_type -> tallymq.v1.ResumeUserRequest
+	255, // 223: tallymq.v1.Admin.AddUserKey:input_type -> tallymq.v1.AddUserKeyRequest
+	256, // 224: tallymq.v1.Admin.DeleteUserKey:input_type -> tallymq.v1.DeleteUserKeyRequest
+	267, // 225: tallymq.v1.Admin.AddGrants:input_type -> tallymq.v1.AddGrantsRequest
+	268, // 226: tallymq.v1.Admin.RemoveGrants:input_type -> tallymq.v1.RemoveGrantsRequest
+	269, // 227: tallymq.v1.Admin.SetAuthMode:input_type -> tallymq.v1.SetAuthModeRequest
+	271, // 228: tallymq.v1.Admin.GetAuthStatus:input_type -> tallymq.v1.GetAuthStatusRequest
+	273, // 229: tallymq.v1.Admin.GetPermission:input_type -> tallymq.v1.GetPermissionRequest
+	168, // 230: tallymq.v1.Admin.GetClusterStatus:input_type -> tallymq.v1.GetClusterStatusRequest
+	172, // 231: tallymq.v1.Admin.ListNodes:input_type -> tallymq.v1.ListNodesRequest
+	174, // 232: tallymq.v1.Admin.GetNode:input_type -> tallymq.v1.GetNodeRequest
+	190, // 233: tallymq.v1.Admin.GetHistory:input_type -> tallymq.v1.GetHistoryRequest
+	193, // 234: tallymq.v1.Admin.GetFlows:input_type -> tallymq.v1.GetFlowsRequest
+	204, // 235: tallymq.v1.Admin.BeginBackup:input_type -> tallymq.v1.BeginBackupRequest
+	207, // 236: tallymq.v1.Admin.ConfirmBackup:input_type -> tallymq.v1.ConfirmBackupRequest
+	209, // 237: tallymq.v1.Admin.GetBackupPage:input_type -> tallymq.v1.GetBackupPageRequest
+	211, // 238: tallymq.v1.Admin.EndBackup:input_type -> tallymq.v1.EndBackupRequest
+	202, // 239: tallymq.v1.Admin.ListShards:input_type -> tallymq.v1.ListShardsRequest
+	213, // 240: tallymq.v1.Admin.GetShard:input_type -> tallymq.v1.GetShardRequest
+	219, // 241: tallymq.v1.Admin.AddNode:input_type -> tallymq.v1.AddNodeRequest
+	221, // 242: tallymq.v1.Admin.RemoveNode:input_type -> tallymq.v1.RemoveNodeRequest
+	223, // 243: tallymq.v1.Admin.ReplaceNode:input_type -> tallymq.v1.ReplaceNodeRequest
+	225, // 244: tallymq.v1.Admin.TransferShard:input_type -> tallymq.v1.TransferShardRequest
+	227, // 245: tallymq.v1.Admin.SyncShardTime:input_type -> tallymq.v1.SyncShardTimeRequest
+	229, // 246: tallymq.v1.Admin.ResizeCluster:input_type -> tallymq.v1.ResizeClusterRequest
+	231, // 247: tallymq.v1.Admin.SetZones:input_type -> tallymq.v1.SetZonesRequest
+	233, // 248: tallymq.v1.Admin.FinishUpgrade:input_type -> tallymq.v1.FinishUpgradeRequest
+	235, // 249: tallymq.v1.Admin.DrainNode:input_type -> tallymq.v1.DrainNodeRequest
+	237, // 250: tallymq.v1.Admin.UndrainNode:input_type -> tallymq.v1.UndrainNodeRequest
+	239, // 251: tallymq.v1.Admin.ListOperations:input_type -> tallymq.v1.ListOperationsRequest
+	110, // 252: tallymq.v1.Admin.ListAuditRecords:input_type -> tallymq.v1.ListAuditRecordsRequest
+	101, // 253: tallymq.v1.Admin.ListConnections:input_type -> tallymq.v1.ListConnectionsRequest
+	104, // 254: tallymq.v1.Admin.CloseConnections:input_type -> tallymq.v1.CloseConnectionsRequest
+	107, // 255: tallymq.v1.Admin.EraseDeleted:input_type -> tallymq.v1.EraseDeletedRequest
+	241, // 256: tallymq.v1.Admin.GetOperation:input_type -> tallymq.v1.GetOperationRequest
+	243, // 257: tallymq.v1.Admin.CancelOperation:input_type -> tallymq.v1.CancelOperationRequest
+	245, // 258: tallymq.v1.Admin.GetAuthority:input_type -> tallymq.v1.GetAuthorityRequest
+	247, // 259: tallymq.v1.Admin.Join:input_type -> tallymq.v1.JoinRequest
+	21,  // 260: tallymq.v1.Admin.CreateTopic:output_type -> tallymq.v1.CreateTopicReply
+	23,  // 261: tallymq.v1.Admin.UpdateTopic:output_type -> tallymq.v1.UpdateTopicReply
+	25,  // 262: tallymq.v1.Admin.DeleteTopic:output_type -> tallymq.v1.DeleteTopicReply
+	31,  // 263: tallymq.v1.Admin.PurgeTopic:output_type -> tallymq.v1.PurgeTopicReply
+	27,  // 264: tallymq.v1.Admin.ListTopics:output_type -> tallymq.v1.ListTopicsReply
+	29,  // 265: tallymq.v1.Admin.GetTopic:output_type -> tallymq.v1.GetTopicReply
+	41,  // 266: tallymq.v1.Admin.PutGroup:output_type -> tallymq.v1.PutGroupReply
+	43,  // 267: tallymq.v1.Admin.UpdateGroup:output_type -> tallymq.v1.UpdateGroupReply
+	45,  // 268: tallymq.v1.Admin.ResetGroup:output_type -> tallymq.v1.ResetGroupReply
+	49,  // 269: tallymq.v1.Admin.ListGroups:output_type -> tallymq.v1.ListGroupsReply
+	51,  // 270: tallymq.v1.Admin.GetGroup:output_type -> tallymq.v1.GetGroupReply
+	53,  // 271: tallymq.v1.Admin.DeleteGroup:output_type -> tallymq.v1.DeleteGroupReply
+	55,  // 272: tallymq.v1.Admin.LeaveTopic:output_type -> tallymq.v1.LeaveTopicReply
+	94,  // 273: tallymq.v1.Admin.ListUnfinishedMessages:output_type -> tallymq.v1.ListUnfinishedMessagesReply
+	97,  // 274: tallymq.v1.Admin.RetryMessages:output_type -> tallymq.v1.RetryMessagesReply
+	57,  // 275: tallymq.v1.Admin.ListDeadLetters:output_type -> tallymq.v1.ListDeadLettersReply
+	59,  // 276: tallymq.v1.Admin.DeleteDeadLetters:output_type -> tallymq.v1.DeleteDeadLettersReply
+	61,  // 277: tallymq.v1.Admin.BrowseDeadLetters:output_type -> tallymq.v1.BrowseDeadLettersReply
+	75,  // 278: tallymq.v1.Admin.RedriveDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	75,  // 279: tallymq.v1.Admin.RedriveUnlessOvertaken:output_type -> tallymq.v1.HandledDeadLetters
+	75,  // 280: tallymq.v1.Admin.DiscardDeadLetters:output_type -> tallymq.v1.HandledDeadLetters
+	68,  // 281: tallymq.v1.Admin.TraceTransactions:output_type -> tallymq.v1.TraceReply
+	68,  // 282: tallymq.v1.Admin.TraceQueue:output_type -> tallymq.v1.TraceReply
+	65,  // 283: tallymq.v1.Admin.ScanGroup:output_type -> tallymq.v1.ScanGroupReply
+	73,  // 284: tallymq.v1.Admin.RedeliverMessages:output_type -> tallymq.v1.RedeliverMessagesReply
+	78,  // 285: tallymq.v1.Admin.Browse:output_type -> tallymq.v1.BrowseReply
+	99,  // 286: tallymq.v1.Admin.ListDelayedMessages:output_type -> tallymq.v1.ListDelayedMessagesReply
+	114, // 287: tallymq.v1.Admin.CancelMessage:output_type -> tallymq.v1.CancelMessageReply
+	80,  // 288: tallymq.v1.Admin.FindMessages:output_type -> tallymq.v1.FindMessagesReply
+	82,  // 289: tallymq.v1.Admin.GetMessage:output_type -> tallymq.v1.GetMessageReply
+	118, // 290: tallymq.v1.Admin.ListTransactions:output_type -> tallymq.v1.ListTransactionsReply
+	120, // 291: tallymq.v1.Admin.GetTransaction:output_type -> tallymq.v1.GetTransactionReply
+	122, // 292: tallymq.v1.Admin.CheckTransaction:output_type -> tallymq.v1.CheckTransactionReply
+	124, // 293: tallymq.v1.Admin.DecideTransaction:output_type -> tallymq.v1.DecideTransactionReply
+	84,  // 294: tallymq.v1.Admin.ListMqttSessions:output_type -> tallymq.v1.ListMqttSessionsReply
+	87,  // 295: tallymq.v1.Admin.DeleteMqttSession:output_type -> tallymq.v1.DeleteMqttSessionReply
+	89,  // 296: tallymq.v1.Admin.ListRetainedMessages:output_type -> tallymq.v1.ListRetainedMessagesReply
+	92,  // 297: tallymq.v1.Admin.DeleteRetainedMessage:output_type -> tallymq.v1.DeleteRetainedMessageReply
+	129, // 298: tallymq.v1.Admin.CreateMirror:output_type -> tallymq.v1.MirrorReply
+	131, // 299: tallymq.v1.Admin.ListMirrors:output_type -> tallymq.v1.ListMirrorsReply
+	129, // 300: tallymq.v1.Admin.GetMirror:output_type -> tallymq.v1.MirrorReply
+	133, // 301: tallymq.v1.Admin.DeleteMirror:output_type -> tallymq.v1.DeleteMirrorReply
+	135, // 302: tallymq.v1.Admin.GetMirrorSource:output_type -> tallymq.v1.MirrorSource
+	142, // 303: tallymq.v1.Admin.BrowseForMirror:output_type -> tallymq.v1.MirrorPage
+	147, // 304: tallymq.v1.Admin.CreateWebhook:output_type -> tallymq.v1.WebhookReply
+	147, // 305: tallymq.v1.Admin.UpdateWebhook:output_type -> tallymq.v1.WebhookReply
+	149, // 306: tallymq.v1.Admin.DeleteWebhook:output_type -> tallymq.v1.DeleteWebhookReply
+	147, // 307: tallymq.v1.Admin.GetWebhook:output_type -> tallymq.v1.WebhookReply
+	151, // 308: tallymq.v1.Admin.ListWebhooks:output_type -> tallymq.v1.ListWebhooksReply
+	155, // 309: tallymq.v1.Admin.CreateTenant:output_type -> tallymq.v1.CreateTenantReply
+	157, // 310: tallymq.v1.Admin.UpdateTenant:output_type -> tallymq.v1.UpdateTenantReply
+	159, // 311: tallymq.v1.Admin.DeleteTenant:output_type -> tallymq.v1.DeleteTenantReply
+	161, // 312: tallymq.v1.Admin.ListTenants:output_type -> tallymq.v1.ListTenantsReply
+	163, // 313: tallymq.v1.Admin.GetTenant:output_type -> tallymq.v1.GetTenantReply
+	165, // 314: tallymq.v1.Admin.UpdateUserQuotas:output_type -> tallymq.v1.UpdateUserQuotasReply
+	167, // 315: tallymq.v1.Admin.GetUserQuotas:output_type -> tallymq.v1.GetUserQuotasReply
+	263, // 316: tallymq.v1.Admin.UpdateDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	263, // 317: tallymq.v1.Admin.GetDefaultQuotas:output_type -> tallymq.v1.DefaultQuotasReply
+	253, // 318: tallymq.v1.Admin.CreateUser:output_type -> tallymq.v1.UserReply
+	266, // 319: tallymq.v1.Admin.ListUsers:output_type -> tallymq.v1.ListUsersReply
+	253, // 320: tallymq.v1.Admin.GetUser:output_type -> tallymq.v1.UserReply
+	258, // 321: tallymq.v1.Admin.DeleteUser:output_type -> tallymq.v1.DeleteUserReply
+	253, // 322: tallymq.v1.Admin.SuspendUser:output_type -> tallymq.v1.UserReply
+	253, // 323: tallymq.v1.Admin.ResumeUser:output_type -> tallymq.v1.UserReply
+	253, // 324: tallymq.v1.Admin.AddUserKey:output_type -> tallymq.v1.UserReply
+	253, // 325: tallymq.v1.Admin.DeleteUserKey:output_type -> tallymq.v1.UserReply
+	253, // 326: tallymq.v1.Admin.AddGrants:output_type -> tallymq.v1.UserReply
+	253, // 327: tallymq.v1.Admin.RemoveGrants:output_type -> tallymq.v1.UserReply
+	270, // 328: tallymq.v1.Admin.SetAuthMode:output_type -> tallymq.v1.SetAuthModeReply
+	272, // 329: tallymq.v1.Admin.GetAuthStatus:output_type -> tallymq.v1.GetAuthStatusReply
+	274, // 330: tallymq.v1.Admin.GetPermission:output_type -> tallymq.v1.GetPermissionReply
+	169, // 331: tallymq.v1.Admin.GetClusterStatus:output_type -> tallymq.v1.GetClusterStatusReply
+	173, // 332: tallymq.v1.Admin.ListNodes:output_type -> tallymq.v1.ListNodesReply
+	175, // 333: tallymq.v1.Admin.GetNode:output_type -> tallymq.v1.GetNodeReply
+	191, // 334: tallymq.v1.Admin.GetHistory:output_type -> tallymq.v1.GetHistoryReply
+	194, // 335: tallymq.v1.Admin.GetFlows:output_type -> tallymq.v1.GetFlowsReply
+	205, // 336: tallymq.v1.Admin.BeginBackup:output_type -> tallymq.v1.BeginBackupReply
+	208, // 337: tallymq.v1.Admin.ConfirmBackup:output_type -> tallymq.v1.ConfirmBackupReply
+	210, // 338: tallymq.v1.Admin.GetBackupPage:output_type -> tallymq.v1.GetBackupPageReply
+	212, // 339: tallymq.v1.Admin.EndBackup:output_type -> tallymq.v1.EndBackupReply
+	203, // 340: tallymq.v1.Admin.ListShards:output_type -> tallymq.v1.ListShardsReply
+	214, // 341: tallymq.v1.Admin.GetShard:output_type -> tallymq.v1.GetShardReply
+	220, // 342: tallymq.v1.Admin.AddNode:output_type -> tallymq.v1.AddNodeReply
+	222, // 343: tallymq.v1.Admin.RemoveNode:output_type -> tallymq.v1.RemoveNodeReply
+	224, // 344: tallymq.v1.Admin.ReplaceNode:output_type -> tallymq.v1.ReplaceNodeReply
+	226, // 345: tallymq.v1.Admin.TransferShard:output_type -> tallymq.v1.TransferShardReply
+	228, // 346: tallymq.v1.Admin.SyncShardTime:output_type -> tallymq.v1.SyncShardTimeReply
+	230, // 347: tallymq.v1.Admin.ResizeCluster:output_type -> tallymq.v1.ResizeClusterReply
+	232, // 348: tallymq.v1.Admin.SetZones:output_type -> tallymq.v1.SetZonesReply
+	234, // 349: tallymq.v1.Admin.FinishUpgrade:output_type -> tallymq.v1.FinishUpgradeReply
+	236, // 350: tallymq.v1.Admin.DrainNode:output_type -> tallymq.v1.DrainNodeReply
+	238, // 351: tallymq.v1.Admin.UndrainNode:output_type -> tallymq.v1.UndrainNodeReply
+	240, // 352: tallymq.v1.Admin.ListOperations:output_type -> tallymq.v1.ListOperationsReply
+	111, // 353: tallymq.v1.Admin.ListAuditRecords:output_type -> tallymq.v1.ListAuditRecordsReply
+	102, // 354: tallymq.v1.Admin.ListConnections:output_type -> tallymq.v1.ListConnectionsReply
+	105, // 355: tallymq.v1.Admin.CloseConnections:output_type -> tallymq.v1.CloseConnectionsReply
+	108, // 356: tallymq.v1.Admin.EraseDeleted:output_type -> tallymq.v1.EraseDeletedReply
+	242, // 357: tallymq.v1.Admin.GetOperation:output_type -> tallymq.v1.GetOperationReply
+	244, // 358: tallymq.v1.Admin.CancelOperation:output_type -> tallymq.v1.CancelOperationReply
+	246, // 359: tallymq.v1.Admin.GetAuthority:output_type -> tallymq.v1.GetAuthorityReply
+	248, // 360: tallymq.v1.Admin.Join:output_type -> tallymq.v1.JoinReply
+	260, // [260:361] is the sub-list for method output_type
+	159, // [159:260] is the sub-list for method input_type
+	159, // [159:159] is the sub-list for extension type_name
+	159, // [159:159] is the sub-list for extension extendee
+	0,   // [0:159] is the sub-list for field type_name
 }
 
 func init() { file_tallymq_proto_admin_proto_init() }
@@ -21882,14 +22098,14 @@ func file_tallymq_proto_admin_proto_init() {
 	file_tallymq_proto_admin_proto_msgTypes[128].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[135].OneofWrappers = []any{}
 	file_tallymq_proto_admin_proto_msgTypes[159].OneofWrappers = []any{}
-	file_tallymq_proto_admin_proto_msgTypes[179].OneofWrappers = []any{}
+	file_tallymq_proto_admin_proto_msgTypes[181].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tallymq_proto_admin_proto_rawDesc), len(file_tallymq_proto_admin_proto_rawDesc)),
 			NumEnums:      17,
-			NumMessages:   256,
+			NumMessages:   258,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

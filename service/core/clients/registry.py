@@ -15,6 +15,8 @@ from msgspec import Struct
 
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.clients import sockets
+from tallymq.service.core.clients.expiry import ExpiringCredential, ExpiringUses, expiring_of
+from tallymq.service.core.identity.authenticator import Caller
 from tallymq.service.core.shares.pool import Shares, holder_of
 from tallymq.service.core.tasks import Tasks
 from tallymq.txn.metadata.tenant import is_tenant
@@ -83,6 +85,7 @@ class _Client:
     close: Callable[[], object] | None
     """None for a connection of gRPC."""
     since_time_ms: int
+    caller: Caller | None
 
 
 class Clients:
@@ -93,6 +96,7 @@ class Clients:
         """The limit of connections of each gRPC port."""
         self.links: set[str] = set()
         """The addresses of gateways, which connect to a gRPC port but are no clients."""
+        self._expiring = ExpiringUses()
         self._server = server
         self._request_bytes = request_bytes
         self._open: dict[tuple[str, str], _Client] = {}
@@ -104,7 +108,13 @@ class Clients:
         self._shedding = Tasks(lambda error: log.warning("could not close connections", error=str(error)))
 
     def add(
-        self, address: str, protocol: str, principal: Principal, close: Callable[[], object] | None, client_id: str = ""
+        self,
+        address: str,
+        protocol: str,
+        principal: Principal,
+        close: Callable[[], object] | None,
+        client_id: str = "",
+        caller: Caller | None = None,
     ) -> None:
         """Register a connection, or update it. `address` is from `sockets.address_text`, and `close` must not block."""
         current_address.set(address)
@@ -112,7 +122,21 @@ class Clients:
         known = self._open.get(key)
         if known is None or known.principal != principal or known.protocol != protocol:
             since_time_ms = known.since_time_ms if known else time.time_ns() // 1_000_000
-            self._open[key] = _Client(protocol, principal, client_id, close, since_time_ms)
+            self._open[key] = _Client(protocol, principal, client_id, close, since_time_ms, caller)
+            self.note_login(principal, caller)
+
+    def note_login(self, principal: Principal, caller: Caller | None = None) -> None:
+        """Remember the use of credentials that expire soon. The connection may be gone before the next scan."""
+        self._expiring.note(expiring_of(principal, caller))
+
+    async def expiring(self) -> list[ExpiringCredential]:
+        """Return the credentials that expire soon, and are on an open connection or were used lately."""
+        if any(kind == GRPC and expiring_of(each.principal, each.caller) for (_, kind), each in self._open.items()):
+            # Only a scan tells which of gRPC's connections are still open.
+            await self._scan()
+        for client in self._open.values():
+            self.note_login(client.principal, client.caller)
+        return self._expiring.recent()
 
     def add_call(self, address: str, principal: Principal) -> None:
         """Register the current task as a gRPC call. The task lasts until gRPC has sent the call's last bytes."""
@@ -145,11 +169,17 @@ class Clients:
 
     @contextmanager
     def connected(
-        self, address: str, protocol: str, principal: Principal, close: Callable[[], object], client_id: str = ""
+        self,
+        address: str,
+        protocol: str,
+        principal: Principal,
+        close: Callable[[], object],
+        client_id: str = "",
+        caller: Caller | None = None,
     ) -> Iterator[None]:
         """Register a connection within a `with` block."""
         self.remove(address, protocol)
-        self.add(address, protocol, principal, close, client_id)
+        self.add(address, protocol, principal, close, client_id, caller)
         try:
             yield
         finally:

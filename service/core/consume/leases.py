@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from tallymq.proto.bounds import LEASE_MS_MAX, LEASE_MS_MIN
@@ -16,12 +17,19 @@ from tallymq.service.core.consume.presence import Presence
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import Shard
 from tallymq.service.core.upgrade import enable_version, require_version
-from tallymq.service.observability.traffic import PairCounter, Traffic
+from tallymq.service.observability.traffic import Pair, PairCounter, Traffic
 from tallymq.txn.model.commands import Acknowledge, Extend, NegativeAcknowledge, Release
 from tallymq.txn.model.outcomes import RangesDone
 from tallymq.txn.model.types import MACHINE_VERSION_17
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import LeaseCommand, ranges_in_chunks
+
+
+class TopicActivity(Struct, frozen=True):
+    """For how long a group has certainly had no consumer of a topic on a node, and acknowledged none of it."""
+
+    since_consumer_ms: int
+    since_acknowledgement_ms: int
 
 
 class Leases:
@@ -101,6 +109,15 @@ class Leases:
         """Return for how long each group has certainly acknowledged nothing on this node."""
         idle_s = self._traffic.acknowledged.idle_s(groups, asyncio.get_running_loop().time())
         return {group: int(each * 1_000) for group, each in idle_s.items()}
+
+    async def topic_activity(self, principal: Principal, pairs: Sequence[Pair]) -> list[TopicActivity]:
+        """Return what this node has seen of each group on a topic."""
+        now_s = asyncio.get_running_loop().time()
+        acknowledged = self._traffic.acknowledged
+        return [
+            TopicActivity(self._presence.absent_ms(*pair), int(acknowledged.pair_idle_s(pair, now_s) * 1_000))
+            for pair in pairs
+        ]
 
     async def _can_refund(self, shard: Shard, group: str) -> bool:
         # A request for an unknown group is rejected, and must not raise the shard's version first.

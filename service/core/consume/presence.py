@@ -26,6 +26,10 @@ class Usage(NamedTuple):
     idle_ms: dict[str, int]
     uptime_ms: int
 
+    def absent_ms(self, group: str) -> int:
+        """Return for how long a group has certainly had no consumer on the node."""
+        return self.idle_ms.get(group, min(self.uptime_ms, int(REMEMBERED_S * 1_000)))
+
 
 class Presence:
     """Counts the open calls of each group, and remembers when the last one ended."""
@@ -67,6 +71,11 @@ class Presence:
             return 0
         seen_s = self._seen_s.get((group, topic))
         return None if seen_s is None else round((self._now_s() - seen_s) * 1_000)
+
+    def absent_ms(self, group: str, topic: str) -> int:
+        """Return for how long a group has certainly had no consumer of a topic here."""
+        idle_ms = self.idle_ms(group, topic)
+        return self.usage([]).absent_ms(group) if idle_ms is None else idle_ms
 
     def usage(self, groups: Sequence[str]) -> Usage:
         """Return what this node knows about these groups."""

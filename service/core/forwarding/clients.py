@@ -10,7 +10,11 @@ from tallymq.service.core.clients.registry import Clients
 from tallymq.service.core.forwarding.codec import signature_of
 from tallymq.service.core.forwarding.rpc import Rpc
 
-_METHODS: dict[Callable[..., Awaitable[Any]], str] = {Clients.find: "clients.find", Clients.close: "clients.close"}
+_METHODS: dict[Callable[..., Awaitable[Any]], str] = {
+    Clients.find: "clients.find",
+    Clients.close: "clients.close",
+    Clients.expiring: "clients.expiring",
+}
 
 
 def serve_clients(rpc: Rpc, clients: Clients) -> None:

@@ -36,6 +36,8 @@ class Caller(NamedTuple):
     """The common name of a verified client certificate."""
     issued_ms: int = 0
     """When that certificate was issued."""
+    certificate_end_ms: int = 0
+    """When it expires. That ends no open connection, so it is no part of the principal."""
 
 
 class Signature(NamedTuple):

@@ -17,6 +17,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Signature, check_protected, is_access_key
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.queries.watching import LEADER_REPLY_S_MAX, catch_up_with_leader
+from tallymq.service.core.signals import Signal
 from tallymq.txn.model.access import AccessKey, AuthMode
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ class Verifier:
         self._secrets = secrets
         self._unreadable: set[str] = set()
         """The keys whose secrets were logged as undecryptable."""
+        self.expiring_login = Signal[[Principal]]()
+        """Gets the holder of each valid credential that has an expiry, also from the console and older gateways."""
         self._catching_up: asyncio.Task[bool] | None = None
 
     def start(self) -> None:
@@ -68,11 +71,14 @@ class Verifier:
         Refused UNAUTHENTICATED, or a retryable error if this node cannot tell now.
         """
         try:
-            return await self._verify(credential, source, is_protected, is_only)
+            principal = await self._verify(credential, source, is_protected, is_only)
         except Refused as error:
             if error.name == Error.UNAUTHENTICATED:
                 self._note_failure(credential, source)
             raise
+        if principal is not None and principal.expires_ms:
+            self.expiring_login(principal)
+        return principal
 
     def _note_failure(self, credential: str, source: str) -> None:
         """Report a failed login. Of the credential, only the ID of an existing key may reach the audit log."""

@@ -108,6 +108,7 @@ OPERATIONS = Table({
         Operation("postpone", Leases.postpone, SHARD, settle, retry=True),
         Operation("since_acknowledgement_ms", Leases.since_acknowledgement_ms, ANY_NODE,
                   may(DESCRIBE, "consumer_group"), retry=True),
+        Operation("topic_activity", Leases.topic_activity, ANY_NODE, may(DESCRIBE, "consumer_group"), retry=True),
     ),
     FilterClaims: (
         Operation("claim_filter", FilterClaims.claim_filter, METADATA, consume, retry=True, audit=_SET_FILTER),

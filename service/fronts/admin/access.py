@@ -9,6 +9,7 @@ from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access.users import AccessAdmin, User
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.operations.calls import Calls
+from tallymq.service.fronts.admin.replies import expiring_message
 from tallymq.txn.model.access import AccessKey, AuthMode, Grant
 
 _MODES = {
@@ -109,6 +110,7 @@ def _user(user: User) -> pb.User:
             for key in user.state.keys
         ],
         grants=[pb.Grant(**asdict(grant)) for grant in user.state.grants],
+        expiring=map(expiring_message, user.expiring),
     )
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any
 
+from msgspec import structs
+
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto import messaging_pb2
 from tallymq.proto.broker_logic.encoding import transaction_message
@@ -16,6 +18,7 @@ from tallymq.service.core.admin.cluster.nodes import NodeReport, NodeStatus, Sha
 from tallymq.service.core.admin.cluster.plans import Step, StepKind
 from tallymq.service.core.admin.transactions.handlers import StoredMessage
 from tallymq.service.core.admin.transactions.timeline import Event
+from tallymq.service.core.clients.expiry import ExpiringCredential
 from tallymq.txn.model.audit import AuditRecord
 
 _STEP_KINDS = {
@@ -99,6 +102,8 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         silent_producers=[pb.StalledGroup(**vars(each)) for each in report.warnings.silent_producers],
         idle_consumers=[pb.StalledGroup(**vars(each)) for each in report.warnings.idle_consumers],
         stalled_consumers=[pb.StalledConsumers(**vars(each)) for each in report.warnings.stalled_consumers],
+        unread_topics=[pb.UnreadTopic(**vars(each)) for each in report.warnings.unread_topics],
+        expiring_credentials=map(expiring_message, report.warnings.expiring_credentials),
         unprotected_groups=[pb.UnprotectedGroup(**vars(each)) for each in report.warnings.unprotected_groups],
         disk_full_ms=report.warnings.disk_full_ms,
         disk=None if report.disk is None else pb.DiskStatus(**vars(report.disk)),
@@ -108,6 +113,11 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         load=None if report.warnings.load is None else pb.NodeLoad(**asdict(report.warnings.load)),
         upgrade=None if report.upgrade is None else pb.UpgradeStatus(**vars(report.upgrade)),
     )
+
+
+def expiring_message(use: ExpiringCredential) -> pb.ExpiringCredential:
+    """Encode a credential that expires soon."""
+    return pb.ExpiringCredential(**structs.asdict(use))
 
 
 def shard(status: ShardStatus) -> pb.ShardStatus:

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 from tallymq.proto import CLUSTER_KEY, FORWARD_KEY, FORWARD_TO_LEADER, FORWARD_TO_NODE
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_node_name, check_text
 from tallymq.proto.credentials import AUTHORIZATION_KEY
-from tallymq.service.auth.revocation import issue_time_ms
+from tallymq.service.auth.revocation import validity_ms
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.api import Core
 from tallymq.service.core.errors import Error, Refused, from_exception
@@ -55,7 +55,7 @@ def _caller(peer: str, is_tls: bool, common_name: bytes, certificate: bytes) -> 
     name = common_name.decode("utf-8", "replace")
     check_text(name, 0, PRINCIPAL_BYTES_MAX, "the common name of the client's certificate")
     source = unquote(peer).partition(":")[2].rpartition(":")[0].strip("[]")
-    return Caller(source, is_tls, name, issue_time_ms(certificate) if certificate else 0)
+    return Caller(source, is_tls, name, *(validity_ms(certificate) if certificate else ()))
 
 
 def check_metadata(context: Context, cluster: str) -> list[str]:
@@ -256,7 +256,7 @@ class Calls:
     async def _identify(self, context: Context) -> Principal:
         principal = await principal_of(context, self._core)
         if not (self._serves_strangers and self._core.standing.turns_away(principal)):
-            await self._intake.admit(context, principal)
+            await self._intake.admit(context, principal, caller_of(context))
         return principal
 
     async def _fail(self, name: str, context: Context, error: Exception, request: Message | None = None) -> None:

@@ -19,6 +19,7 @@ from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.api import Core
 from tallymq.service.core.clients.sockets import address_of_peer
 from tallymq.service.core.errors import Error, Refused
+from tallymq.service.core.identity.authenticator import Caller
 
 Context = grpc.aio.ServicerContext[Any, Any]
 END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
@@ -102,11 +103,11 @@ class Intake:
             for name, most in limits.items()
         }
 
-    async def admit(self, context: Context, principal: Principal, client_id: str = "") -> None:
+    async def admit(self, context: Context, principal: Principal, caller: Caller, client_id: str = "") -> None:
         """Register the call and its connection. Raises Refused if the caller lacks an identity that is required."""
         await self._core.standing.admit(principal)
         address = address_of_peer(context.peer())
-        self._core.clients.add(address, self._protocol, principal, None, client_id)
+        self._core.clients.add(address, self._protocol, principal, None, client_id, caller)
         self._core.clients.add_call(address, principal)
 
     def counted(self, name: str, principal: Principal) -> AbstractContextManager[None]:

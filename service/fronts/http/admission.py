@@ -16,6 +16,7 @@ from tallymq.service.core.api import Core
 from tallymq.service.core.clients.sockets import address_text
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.shares.pools import Pools
+from tallymq.service.fronts.http.guard import CALLER
 from tallymq.service.fronts.http.problems import malformed
 from tallymq.service.fronts.http.server import HEAD_BYTES_MAX, WRITE_S_MAX, Connection
 
@@ -103,7 +104,7 @@ def register(request: web.Request, core: Core, principal: Principal) -> None:
     assert isinstance(connection, Connection)
     if connection.transport is not None and (peer := connection.transport.get_extra_info("peername")):
         address = address_text(*peer[:2])
-        core.clients.add(address, "http", principal, connection.abort)
+        core.clients.add(address, "http", principal, connection.abort, caller=request[CALLER])
         connection.on_lost = partial(core.clients.remove, address, "http")
 
 

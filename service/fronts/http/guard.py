@@ -44,9 +44,9 @@ class Guard:
         With `any_origin`, the handler must consider `is_cross_origin` itself.
         """
         if self._secret and (claim := request.headers.get(SUPERVISOR_HEADER)):
-            secret, name, source, scheme, issued, *_ = (*claim.split(" "), "", "", "", "")
+            secret, name, source, scheme, issued, end, *_ = (*claim.split(" "), "", "", "", "", "")
             if hmac.compare_digest(secret.encode(errors="replace"), self._secret):
-                return Caller(source, scheme == "https", unquote(name), int(issued or 0))
+                return Caller(source, scheme == "https", unquote(name), int(issued or 0), int(end or 0))
         self._check_host(request)
         is_link = allows_links and request.method == "GET" and request.headers.get("Sec-Fetch-Dest") == "document"
         if not (is_link or any_origin) and self.is_cross_origin(request):
@@ -91,7 +91,8 @@ class Guard:
 def supervisor_claim(secret: str, caller: Caller) -> str:
     """Return the value of `SUPERVISOR_HEADER`."""
     scheme = "https" if caller.is_tls else "http"
-    return f"{secret} {quote(caller.certified_name)} {caller.source} {scheme} {caller.issued_ms}"
+    validity = f"{caller.issued_ms} {caller.certificate_end_ms}"
+    return f"{secret} {quote(caller.certified_name)} {caller.source} {scheme} {validity}"
 
 
 def _host_of(authority: str) -> str:

@@ -136,7 +136,7 @@ class Calls:
         client_id = metadata.get("x-mq-client-id", "")
         if not 0 < len(client_id) <= CLIENT_ID_LENGTH_MAX:
             raise Rejected(pb.CLIENT_ID_REQUIRED, f"x-mq-client-id must have 1 to {CLIENT_ID_LENGTH_MAX} characters.")
-        await self._intake.admit(context, principal, client_id)
+        await self._intake.admit(context, principal, caller, client_id)
         self._core.simple.renewals.seen(principal, client_id)
         return Call(principal, client_id, Names(metadata.get("x-mq-namespace", "")), context)
 

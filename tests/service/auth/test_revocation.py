@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from tallymq.proto import certificates
 from tallymq.raftlog.transport.links import EmptyRoster
 from tallymq.service.auth.authority import key_digest_of
-from tallymq.service.auth.revocation import Revocations, issue_time_ms
+from tallymq.service.auth.revocation import Revocations, validity_ms
 from tallymq.service.controllers import registry
 from tallymq.txn.model.answers import NodeInfo, OperationInfo
 from tallymq.txn.model.types import NodeStage, OperationKind, OperationStage
@@ -86,8 +86,8 @@ def test_backdating_does_not_count_as_age(authority):
     own = certificates.leaf(
         authority.certificate, authority.key, ec.generate_private_key(ec.SECP256R1()).public_key(), "n", ()
     )
-    assert before_ms <= issue_time_ms(own.public_bytes(Encoding.PEM)) <= time.time() * 1_000
-    assert issue_time_ms(b"damaged") == 0
+    assert before_ms <= validity_ms(own.public_bytes(Encoding.PEM))[0] <= time.time() * 1_000
+    assert validity_ms(b"damaged") == (0, 0)
 
 
 @pytest.mark.parametrize("gone", ["n1", "n2"])

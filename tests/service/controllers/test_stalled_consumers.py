@@ -7,8 +7,12 @@ from tallymq.proto import messaging_pb2 as messaging
 from tallymq.proto.refusals import Error
 from tallymq.service.controllers import stalled_consumers
 from tallymq.service.core.access.authorizer import Action, Authorizer
+from tallymq.service.core.admin.groups.rate_limits import RateLimits
+from tallymq.service.core.consume.leases import Leases
 from tallymq.service.core.errors import Refused
 from tallymq.service.observability.traffic import PAIRS_MAX, PairCounter
+from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.types import GroupOptions
 from tests.support.service.checks import DAY_MS, Clock
 from tests.support.service.metrics import holding, shown
 from tests.support.service.running import batch, bodies
@@ -40,7 +44,7 @@ async def running_message(instant):
     instant.node.parts.data.traffic.acknowledged._started_s -= 600
     first, second = await lease_both(instant)
     await instant.messaging.NegativeAcknowledge(
-        messaging.NegativeAcknowledgeRequest(consumer_group="bank", ranges=[first], reason="no VAT", delay_ms=DAY_MS)
+        messaging.NegativeAcknowledgeRequest(consumer_group="bank", ranges=[first], reason="no VAT")
     )
     clock.put(120_000)
     return second
@@ -124,6 +128,145 @@ async def test_a_handler_that_polls_raises_no_alarm_although_each_scan_finds_it_
     assert holding(instant) == set()
 
 
+async def work_on(node, topic, *, acknowledges=True):
+    """Let the group lease a new message of a topic."""
+    await node.messaging.Publish(messaging.PublishRequest(batches=[batch(topic, bodies("a"), 0, 1)]))
+    request = messaging.FetchRequest(consumer_group="bank", topic=topic, consumer=1, lease_ms=3_600_000)
+    ranges = [
+        messaging.LeasedRange(topic=topic, lease=each.lease, first_offset=each.first_offset, count=1)
+        for each in (await node.messaging.Fetch(request)).deliveries[:1]
+    ]
+    if acknowledges:
+        await node.messaging.Acknowledge(messaging.AcknowledgeRequest(consumer_group="bank", ranges=ranges))
+
+
+@pytest.fixture
+async def clock(instant):
+    """The clock of a node that has run for a while, and has the topic clicks."""
+    instant.node.parts.data.traffic.acknowledged._started_s -= 600
+    await instant.create_topic("clicks", queue_count=1)
+    return Clock(instant)
+
+
+async def test_a_stall_is_found_although_the_group_works_on_another_topic(instant, clock, running_message):
+    await work_on(instant, "clicks")
+    assert [(each.topic, each.error) for each in await stalled(instant)] == [("transfers", "no VAT")]
+
+
+async def test_a_group_that_stalls_on_two_topics_has_one_entry_and_one_series(instant, clock):
+    await lease_both(instant)
+    clock.put(10_000)
+    await work_on(instant, "clicks", acknowledges=False)
+    clock.put(120_000)
+
+    (found,) = await stalled(instant)
+
+    assert (found.topic, found.other_topics) == ("transfers", ["clicks"])
+    assert b'tallymq_group_stalled_seconds{group="bank"} 120.0' in instant.node.parts.core.metrics.page()
+
+
+async def test_with_a_node_of_0_8_a_group_is_judged_as_a_whole(instant, clock, running_message, monkeypatch):
+    router = instant.node.parts.monitors.stalled_consumers._router
+    at = router.at
+
+    def older(node, timeout_s):
+        async def call(handler, *arguments):
+            if handler is Leases.topic_activity:
+                raise Refused(Error.UPGRADE_UNFINISHED)
+            return await at(node, timeout_s)(handler, *arguments)
+
+        return call
+
+    monkeypatch.setattr(router, "at", older)
+    assert len(await stalled(instant)) == 1
+    await work_on(instant, "clicks")
+    assert await stalled(instant) == []
+
+
+async def test_a_topic_that_the_groups_consumers_no_longer_read_is_unread_and_not_stalled(instant, clock, monkeypatch):
+    presence = instant.node.parts.data.consumers.presence
+    await lease_both(instant)
+    later_s = presence._now_s() + 400.5
+    monkeypatch.setattr(presence, "_now_s", lambda: later_s)
+    clock.put(400_000)
+    await work_on(instant, "clicks")
+
+    assert await stalled(instant) == []
+    (found,) = (await instant.admin.GetNode(admin.GetNodeRequest())).report.unread_topics
+    assert (found.group, found.topic, found.duration_ms // 100_000) == ("bank", "transfers", 4)
+    assert holding(instant) == {"TallyMQGroupTopicUnread"}
+
+    with presence.present("bank", "transfers"):
+        assert await stalled(instant) == []
+    assert holding(instant) == set()
+
+
+async def test_a_handler_may_take_as_long_as_the_lease_of_its_group(instant, clock):
+    await lease_both(instant)
+    await instant.admin.PutGroup(admin.PutGroupRequest(name="bank", topic="transfers", settings={"lease_ms": 500_000}))
+    clock.put(499_000)
+    assert await stalled(instant) == []
+    clock.put(501_000)
+    assert len(await stalled(instant)) == 1
+
+
+async def test_a_planned_retry_raises_no_alarm(instant, clock):
+    ranges = await lease_both(instant)
+    await instant.messaging.NegativeAcknowledge(
+        messaging.NegativeAcknowledgeRequest(consumer_group="bank", ranges=ranges, reason="later", delay_ms=3_600_000)
+    )
+    for after_ms in (120_000, 3_590_000, 3_605_000):
+        clock.put(after_ms)
+        assert await stalled(instant) == []
+        assert holding(instant) == set()
+
+
+async def test_a_paused_group_is_behind_only_from_when_it_resumes(instant, clock):
+    await lease_both(instant)
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="bank", options={"paused": True}))
+    clock.put(3_600_000)
+    await stalled(instant)
+    (lag,) = (await instant.admin.GetNode(admin.GetNodeRequest())).report.group_lags
+    assert (lag.paused, lag.overdue_ms) == (True, 0)
+
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="bank", options={"paused": False}))
+    clock.put(3_630_000)
+    await stalled(instant)
+    assert shown(instant)["tallymq_group_overdue_seconds"] == [30]
+
+
+@pytest.mark.parametrize(("per_hour", "alerts"), [(3, set()), (3_600, {"TallyMQGroupBehind"})])
+async def test_a_group_is_behind_only_if_it_stays_below_its_rate_limit(instant, clock, per_hour, alerts):
+    instant.node.parts.monitors.group_lags.alarm.stop()
+    await lease_both(instant)
+    options = {"max_rate": 1, "max_rate_per_hour": per_hour}
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="bank", options=options))
+    for scan in range(1, 6):
+        clock.put(scan * 600_000)
+        await instant.node.parts.monitors.group_lags.refresh()
+    assert holding(instant) == alerts
+
+
+async def test_a_group_with_a_low_rate_limit_still_stalls(instant, clock):
+    await lease_both(instant)
+    options = {"max_rate": 1, "max_rate_per_hour": 60}
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="bank", options=options))
+    clock.put(121_000)
+    assert len(await stalled(instant)) == 1
+
+
+def test_the_topics_of_a_group_reach_its_limit_together():
+    group = GroupInfo("bank", 16, 30_000, 1_000, 1_000, options=(GroupOptions(max_rate=10),))
+    limits = RateLimits()
+    verdicts = []
+    for finished in (0, 30, 40):
+        for topic in ("transfers", "clicks"):
+            limits.note(group, topic, finished)
+        limits.end_scan(elapsed_ms=10_000)
+        verdicts.append(limits.is_reached(group, "clicks"))
+    assert verdicts == [True, True, False]
+
+
 def test_a_group_beyond_the_counted_pairs_is_not_taken_for_idle():
     counter = PairCounter(now_s=0)
     for number in range(PAIRS_MAX):
@@ -134,3 +277,4 @@ def test_a_group_beyond_the_counted_pairs_is_not_taken_for_idle():
     counter.add(("late", "t"), 1)
 
     assert counter.idle_s(["late"], 100) == {"late": 0}
+    assert counter.pair_idle_s(("late", "t"), 100) == 0

@@ -50,4 +50,5 @@ async def test_a_key_is_blocked_once_a_message_has_to_wait_behind_an_old_transac
     assert await blocked() == []
     await instant.messaging.Publish(messaging.PublishRequest(batches=keyed(b"b")))
     assert await blocked() == [("orders", id_of(1))]
+    assert (await report(instant)).blocked_keys[0].producer_group == "shop"
     assert b'tallymq_key_blocked_seconds{topic="orders"}' in instant.node.parts.core.metrics.page()

@@ -230,3 +230,28 @@ def test_a_failing_message_is_overdue_although_many_postponed_ones_are_older(sma
     group.shard.do(c.NegativeAcknowledge("g", tuple(group.take()), 1_000, "KeyError", False))
 
     assert group.overdue() == reads.Overdue(group.shard.now_ms, "KeyError")
+
+
+def test_a_retry_is_planned_while_it_ends_later_than_any_backoff():
+    group = Group()
+    group.shard.do(c.PutGroup("g", 1_000, DAY_MS, 60_000, 60_000))
+    group.publish(1, 1)
+    group.fail(*group.take())
+    due_ms = group.shard.now_ms + DAY_MS
+
+    group.shard.now_ms = due_ms - 70_000
+    assert group.overdue() is None
+    group.shard.now_ms = due_ms - 60_000
+    assert group.overdue().error == "KeyError"
+
+
+def test_a_running_message_is_overdue_although_many_planned_retries_are_older():
+    group = Group()
+    group.publish(*range(1, 20))
+    for leased in group.take():
+        group.fail(leased)
+    group.shard.now_ms += 5
+    group.publish(20)
+    group.take()
+
+    assert group.overdue() == reads.Overdue(group.shard.now_ms, "")

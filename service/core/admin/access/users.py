@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import cast
@@ -23,6 +23,7 @@ from tallymq.proto.broker_logic.validation import (
 from tallymq.service.core.access.authorizer import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.access.mqtt_grants import CLIENT_ID, Filters, check_pattern, expand
 from tallymq.service.core.access.policy import MQTT_TOPIC, Kind, tenant_of
+from tallymq.service.core.clients.expiry import ExpiringCredential
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.secrets import Secrets
@@ -73,6 +74,7 @@ class User:
 
     name: str
     state: UserState
+    expiring: Sequence[ExpiringCredential] = ()
 
 
 @dataclass(frozen=True)
@@ -88,10 +90,17 @@ class AuthStatus:
 class AccessAdmin:
     """Access control use cases."""
 
-    def __init__(self, cluster: Cluster, authorizer: Authorizer, secrets: Secrets) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        authorizer: Authorizer,
+        secrets: Secrets,
+        expiring: Callable[[], Sequence[ExpiringCredential]],
+    ) -> None:
         self._cluster = cluster
         self._authorizer = authorizer
         self._secrets = secrets
+        self._expiring = expiring
 
     async def create_user(self, principal: Principal, name: str, key: AccessKey, secret: str = "") -> User:
         """Create a user with its first key, which can sign requests if its `secret` is given. A repeat succeeds."""
@@ -253,7 +262,8 @@ class AccessAdmin:
 
     def _user(self, name: str) -> User:
         state = self._authorizer.policy.users.get(name, UserState())
-        return User(name, replace(state, keys=tuple(replace(key, digest=b"", sealed_secret=b"") for key in state.keys)))
+        keys = tuple(replace(key, digest=b"", sealed_secret=b"") for key in state.keys)
+        return User(name, replace(state, keys=keys), [use for use in self._expiring() if use.user == name])
 
 
 def may_change_grants(authorizer: Authorizer, principal: Principal, name: str, grants: Sequence[Grant]) -> None:

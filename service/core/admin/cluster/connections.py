@@ -12,6 +12,7 @@ from msgspec.structs import astuple, replace
 from tallymq.proto.broker_logic.validation import LIMIT_MAX, check_range, check_text
 from tallymq.service.core.access.authorizer import CLUSTER, Action, Authorizer, Principal, Resource
 from tallymq.service.core.access.policy import tenant_of
+from tallymq.service.core.clients.expiry import ExpiringCredential
 from tallymq.service.core.clients.registry import ClientConnection, Clients, ConnectionFilter
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.current_change import current
@@ -98,6 +99,12 @@ class ConnectionAdmin:
         servers = self._servers(selection)
         counts = await asyncio.gather(*(self._ask(each, Clients.close, selection, (excluded,)) for each in servers))
         return Closed(sum(filter(None, counts)), _missing(servers, counts))
+
+    async def expiring(self, *, asks_nodes: bool) -> list[ExpiringCredential]:
+        """Return the uses that this node and its gateways remember. A server before 0.9.0 adds none."""
+        servers = self._servers(ConnectionFilter()) if asks_nodes else [self._cluster.node, *self._others.gateways()]
+        answers = await asyncio.gather(*(self._ask(each, Clients.expiring) for each in servers))
+        return [use for answer in answers for use in answer or ()]
 
     def _servers(self, selection: ConnectionFilter) -> list[str]:
         known = {self._cluster.node, *(each.node for each in self._cluster.nodes), *self._others.gateways()}

@@ -30,6 +30,7 @@ from tallymq.service.core.admin.cluster.topology import reachable_nodes
 from tallymq.service.core.admin.cluster.upgrades import UpgradeStatus, upgrade_status
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup
+from tallymq.service.core.clients.expiry import ExpiringCredential
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
@@ -88,6 +89,16 @@ class StalledConsumers:
     duration_ms: int
     topic: str
     error: str
+    other_topics: Sequence[str] = ()
+
+
+@dataclass(frozen=True)
+class UnreadTopic:
+    """A topic with unfinished messages of a group whose consumers all read other topics."""
+
+    group: str
+    topic: str
+    duration_ms: int
 
 
 @dataclass(frozen=True)
@@ -106,6 +117,7 @@ class BlockedKey:
     topic: str
     transaction_id: bytes
     duration_ms: int
+    producer_group: str = ""
 
 
 @dataclass(frozen=True)
@@ -140,6 +152,8 @@ class Warnings:
     unprotected_groups: Sequence[UnprotectedGroup] = ()
     load: NodeLoad | None = None
     stalled_consumers: Sequence[StalledConsumers] = ()
+    unread_topics: Sequence[UnreadTopic] = ()
+    expiring_credentials: Sequence[ExpiringCredential] = ()
 
 
 @dataclass(frozen=True)
@@ -231,6 +245,7 @@ class ReportSources:
     expiry_ms: Mapping[str, int]
     """When the certificates in use expire, by setting."""
     setups: Setups
+    expiring_credentials: Callable[[], Sequence[ExpiringCredential]]
 
 
 class NodeAdmin:
@@ -368,7 +383,7 @@ class NodeAdmin:
             overload_stage=self._sources.overload_stage(),
             cpu_ms=time.process_time_ns() // 1_000_000,
             is_open=admits_anyone and self._authorizer.policy.mode is not AuthMode.ENFORCING,
-            warnings=self._sources.warnings(),
+            warnings=replace(self._sources.warnings(), expiring_credentials=self._sources.expiring_credentials()),
             disk=host.disk_status,
             upgrade=upgrade_status(self._cluster),
         )

@@ -15,12 +15,14 @@ import structlog
 
 from tallymq.proto.broker_logic.lag import DrainEstimator, GroupLag, unfinished_on
 from tallymq.service.core.admin.groups.overdue import OverdueGroup, OverdueScan
+from tallymq.service.core.admin.groups.rate_limits import RateLimits
 from tallymq.service.core.admin.groups.unprotected import UnprotectedGroup, UnprotectedScan
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.queries.replica_queries import group_lags, group_watermarks, shards_of, topic_queues
 from tallymq.service.observability.logs import LogThrottle
+from tallymq.txn.consumption.group_options import is_paused
 from tallymq.txn.model.answers import GroupQueueInfo, QueueInfo, TopicInfo
 from tallymq.txn.queries import lookup
 
@@ -50,6 +52,7 @@ class GroupLags:
         self._warnings = LogThrottle()
         self._drain = DrainEstimator()
         self._skipped = 0
+        self._rate_limits = RateLimits()
         self.scanned_ms = 0
         """When the last scan began, by the metadata shard's clock."""
 
@@ -83,15 +86,31 @@ class GroupLags:
                 for lag in await self._lags_of(topic, overdue):
                     unprotected.note_position(lag.group, lag.topic)
                     if lag.messages:
-                        judged = replace(lag, overdue_ms=overdue.finish(lag))
+                        judged = self._judged(lag, overdue)
                         (heappush if len(shown) < SHOWN_MAX else heappushpop)(shown, judged)
             after = page[-1].name
         self._unprotected = unprotected.first(SHOWN_MAX) if self._skipped == skipped else []
         self._overdue = overdue.result(shown)
+        self._rate_limits.end_scan(elapsed_ms=began_ms - self.scanned_ms)
         self._shown, self.scanned_ms = sorted(shown, reverse=True), began_ms
         now_ms = metadata.clock_ms
         pause_ms = min(max(INTERVAL_MS, PAUSE_FACTOR * (now_ms - began_ms)), INTERVAL_MS_MAX)
         self.alarm.set_due(now_ms + pause_ms)
+
+    def _judged(self, lag: GroupLag, overdue: OverdueScan) -> GroupLag:
+        """Add how much of a lag is not planned."""
+        group = lookup.group(self._cluster.metadata.view, lag.group)
+        lag = replace(lag, paused=group is not None and is_paused(group, lag.topic))
+        is_throttled = group is not None and self._rate_limits.is_reached(group, lag.topic)
+        return replace(lag, overdue_ms=overdue.finish(lag, is_throttled=is_throttled))
+
+    async def _note_progress(self, lags: Iterable[GroupLag], queues: Iterable[QueueInfo]) -> None:
+        """Tell `RateLimits` how far the groups of a topic have come."""
+        stored = sum(queue.next_offset for queue in queues)
+        for lag in lags:
+            if group := lookup.group(self._cluster.metadata.view, lag.group):
+                self._rate_limits.note(group, lag.topic, finished=stored - lag.messages)
+            await self._cluster.query_slice.pause()
 
     async def _lags_of(self, topic: TopicInfo, overdue: OverdueScan) -> list[GroupLag]:
         """Return the lag of each group of a topic, ignoring queues whose shard cannot be queried."""
@@ -118,6 +137,7 @@ class GroupLags:
                     for group, lag in found.items():
                         lags[group] = lags[group].plus(infos[queue], lag.messages, clock_ms - lag.visible_ms)
                     await overdue.read_queue(shard, topic, queue, found)
+        await self._note_progress(lags.values(), infos.values())
         return self._with_trends(lags.values(), is_complete=self._skipped == skipped)
 
     async def _queues_of(self, topic: TopicInfo) -> dict[int, QueueInfo]:

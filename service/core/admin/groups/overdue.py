@@ -1,4 +1,7 @@
-"""The part of a lag scan that tells a planned wait from a delay: a postponed message is old, but not overdue."""
+"""The part of a lag scan that tells a planned wait from a delay.
+
+A message is old, but not overdue, while its handler has put it off, or a pause or a rate limit holds its group back.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,9 @@ class OverdueGroup(NamedTuple):
     topic: str
     error: str = ""
     has_planned_wait: bool = False
-    """Whether its oldest message is postponed, or its age is still the result of a postponement."""
+    """Whether its oldest message is in a planned wait, or its age is still the result of one."""
+    throttled_ms: int = 0
+    """What `overdue_ms` would be if the group's rate limit did not excuse it."""
 
 
 class OverdueScan:
@@ -34,7 +39,7 @@ class OverdueScan:
 
     def __init__(self, cluster: Cluster, previous: Sequence[OverdueGroup], elapsed_ms: int) -> None:
         self._cluster = cluster
-        # Once a postponement ends, the messages behind it look as overdue as they are old.
+        # Once a planned wait ends, the messages behind it look as overdue as they are old.
         self._limits_ms = {
             (each.group, each.topic): each.overdue_ms + max(elapsed_ms, 0) for each in previous if each.has_planned_wait
         }
@@ -54,11 +59,16 @@ class OverdueScan:
             overdue_ms = max(known.overdue_ms, clock_ms - overdue.since_ms)
             self._open[group, topic.name] = known._replace(overdue_ms=overdue_ms, error=known.error or overdue.error)
 
-    def finish(self, lag: GroupLag) -> int:
-        """Return for how long a group has had an overdue message on a topic."""
+    def finish(self, lag: GroupLag, *, is_throttled: bool) -> int:
+        """Return for how long a group has had an overdue message on a topic. `is_throttled`: it is at its limit."""
         pair = lag.group, lag.topic
         found = self._open.pop(pair, OverdueGroup(0, *pair))
         overdue_ms = min(found.overdue_ms, self._limits_ms.get(pair, found.overdue_ms), max(lag.age_ms, 0))
+        if lag.paused:
+            overdue_ms = 0
+        elif is_throttled and not found.error:
+            found = found._replace(throttled_ms=found.overdue_ms)
+            overdue_ms = 0
         found = found._replace(overdue_ms=overdue_ms, has_planned_wait=overdue_ms < lag.age_ms)
         (heappush if len(self._most_overdue) < SHOWN_MAX else heappushpop)(self._most_overdue, found)
         return overdue_ms

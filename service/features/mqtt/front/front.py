@@ -113,7 +113,7 @@ class MqttFront:
         stream = Stream(transport, raw)
         address = address_text(*(raw.get_extra_info("peername") or ("", 0))[:2])
         connection = Connection(
-            self._hub, stream, caller, partial(self._admitted, self._hub.core, address), needs_password
+            self._hub, stream, caller, partial(self._admitted, self._hub.core, address, caller), needs_password
         )
         if not self._listener.admit(connection, f"{caller.source}:"):
             self._hub.core.metrics.count_call("Mqtt.Connect", Error.TOO_MANY_STREAMS)
@@ -129,13 +129,13 @@ class MqttFront:
 
     @contextmanager
     def _admitted(
-        self, core: Core, address: str, connection: Connection, principal: Principal, client_id: str
+        self, core: Core, address: str, caller: Caller, connection: Connection, principal: Principal, client_id: str
     ) -> Iterator[None]:
         close = partial(
             connection.end, Violation("an administrator closed the connection", Reason.ADMINISTRATIVE_ACTION)
         )
         shares = core.pools.by_name[POOL]
-        with shares.hold(principal.name), core.clients.connected(address, "mqtt", principal, close, client_id):
+        with shares.hold(principal.name), core.clients.connected(address, "mqtt", principal, close, client_id, caller):
             yield
 
 

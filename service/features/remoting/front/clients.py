@@ -154,4 +154,6 @@ class Clients:
         if client.id != client_id and not client.is_closed:
             client.id = client_id
             self._core.clients.remove(client.address, PROTOCOL)
-            self._core.clients.add(client.address, PROTOCOL, call.principal, client.wire.abort, client_id)
+            self._core.clients.add(
+                client.address, PROTOCOL, call.principal, client.wire.abort, client_id, client.caller
+            )

@@ -128,7 +128,7 @@ class Requests:
             client.wire.finish()
             raise
         client.quota = client.held.enter_context(self.core.connections.stream(principal, client.address))
-        self.core.clients.add(client.address, PROTOCOL, principal, client.wire.abort, client.id)
+        self.core.clients.add(client.address, PROTOCOL, principal, client.wire.abort, client.id, client.caller)
         client.held.callback(self.core.clients.remove, client.address, PROTOCOL)
         client.principal = principal
         client.wire.read_on()
