@@ -92,19 +92,6 @@ async def examine_async(
             thread.shutdown(wait=False)
 
     findings = await run(_server.primary)
-    checks: dict[str, Make[list[Finding]] | None] = {
-        "tables": _tables.tables,
-        "grants": _tables.grants,
-        "exposure": _tables.exposure,
-        "policies": _tables.policies,
-        "durability": _server.durability,
-        "group": partial(_lineage.other_databases, group=group),
-        "stranded": partial(_backlog.stranded, group=group),
-        "sagas": partial(_backlog.stuck_sagas, group=group),
-        "sequences": _sequences.behind,
-        # It needs a connection as the application has it, not one for steps.
-        "guard": None,
-    }
 
     async def findings_of(name: str, check: Make[list[Finding]] | None, level: Level = "error") -> list[Finding]:
         try:
@@ -113,7 +100,7 @@ async def examine_async(
             fix = "Correct the other findings, or allow more time, and run it again."
             return [Finding(name, level, f"This check could not finish. {error.message}", fix)]
 
-    for name, check in checks.items():
+    for name, check in _checks(group).items():
         findings += await findings_of(name, check)
     sources = _sources.Sources()
     vacuum = _vacuum.Vacuum()
@@ -130,3 +117,20 @@ async def examine_async(
         findings += await findings_of("dead_clients", _dead_clients.locks_kept, "advice")
         findings += await findings_of("inbox", _inbox.unpruned, "advice")
     return sorted(findings, key=lambda each: each.level != "error")
+
+
+def _checks(group: str) -> dict[str, Make[list[Finding]] | None]:
+    """Return the checks that need only one run, by name."""
+    return {
+        "tables": _tables.tables,
+        "grants": _tables.grants,
+        "exposure": _tables.exposure,
+        "policies": _tables.policies,
+        "durability": _server.durability,
+        "group": partial(_lineage.other_databases, group=group),
+        "stranded": partial(_backlog.stranded, group=group),
+        "sagas": partial(_backlog.stuck_sagas, group=group),
+        "sequences": _sequences.behind,
+        # It needs a connection as the application has it, not one for steps.
+        "guard": None,
+    }
