@@ -110,7 +110,6 @@ class Parts:
         links.link_cut.subscribe(self.nodes.node_drain.alarm.ring)
         events.metadata_changed.subscribe(lambda _: links.alarm.ring())
         self.monitors = Monitors(cluster, settings, core, data, self.shards)
-        self.expiring_credentials = self._build_connections(metrics)
         self.admin = self._build_admin(settings, reloader, authority)
         accounts = self.admin.tenants.accounts
         add_tenant_gauges(metrics, cluster, accounts.tenants)
@@ -182,16 +181,17 @@ class Parts:
         self.events.peer_disconnected.subscribe(lambda _: core.route_feed.wake())
         return broker, core
 
-    def _build_connections(self, metrics: Metrics) -> ExpiringCredentials:
+    def _build_connections(self) -> ExpiringCredentials:
         """Build what looks at the clients of this node, of its gateways and of the other nodes."""
         clients = self.core.clients
         connections = ConnectionAdmin(self.cluster, clients, RemoteClients(self.rpc, self.gateways.links))
         self.broker.dispatcher.add(connections)
         self.access.verifier.expiring_login.subscribe(clients.note_login)
-        return ExpiringCredentials(self.cluster, self.access.authorizer, connections, metrics)
+        return ExpiringCredentials(self.cluster, self.access.authorizer, connections, self.core.metrics)
 
     def _build_admin(self, settings: ServerSettings, reloader: Reloader, authority: Authority | None) -> Administration:
         cluster, data, monitors, dispatcher = self.cluster, self.data, self.monitors, self.broker.dispatcher
+        self.expiring_credentials = self._build_connections()
         dispatcher.add(ErasureAdmin(cluster, self.core.forwarding.at, self.shards.retention))
         dispatcher.add(MonitoringAdmin(cluster.node, settings.data, monitors.monitor.samples, monitors.monitor.flows))
         sources = ReportSources(
@@ -204,8 +204,8 @@ class Parts:
         )
         setups = PeerSetups(cluster, sources.setups, self.rpc)
         used = data.consumers, data.checks, data.draining, self.nodes.absences, monitors.group_lags, sources, setups
-        shared = self.access.authorizer, self.core.pools, self.core.forwarding.at
-        admin = Administration(dispatcher, cluster, settings, *shared, authority, *used)
+        shared = self.access.authorizer, self.core.pools, self.core.forwarding.at, authority, *used
+        admin = Administration(dispatcher, cluster, settings, *shared)
         self.events.leadership.subscribe(admin.groups.filter_claims.leadership)
         return admin
 
