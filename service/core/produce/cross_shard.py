@@ -62,6 +62,8 @@ def cross_shard_command(cluster: Cluster, shard: Shard, frame: HalfFrame, plain:
         _check_apply_cost(shard, participants)
     command = with_role(plain, frame)
     if not cluster.members_support(shard, machine_version([command])):
+        # Only the leader can tell. A node without a replica knows no version of a member that it has lost.
+        cluster.require_leader(shard)
         # A replica of an older version would halt at this command.
         raise Refused(Error.JOINT_UNSUPPORTED, f"shard {shard.number}")
     return command

@@ -159,6 +159,16 @@ async def test_it_is_refused_while_a_member_may_be_of_a_version_that_does_not_kn
         assert (await transaction.coordinate()).joint
 
 
+async def test_a_node_that_does_not_lead_and_has_lost_a_member_lets_the_caller_retry(tmp_path: Path) -> None:
+    async with running(tmp_path, instant=True, members=MEMBERS) as first:
+        transaction = Transaction(first, await first.create_topic())
+        for shard in first.host.shards:
+            first.host.lead(shard, "node-2")
+        with pytest.raises(grpc.aio.AioRpcError) as refused:
+            await transaction.take_part()
+        assert error_info(refused.value).reason == "NOT_LEADER"
+
+
 async def test_once_all_members_support_it_a_down_node_does_not_block_it(leader: Running) -> None:
     """This holds even if the leader has restarted since, and has heard nothing from its peers."""
     transaction = Transaction(leader, await leader.create_topic())
