@@ -1,41 +1,11 @@
 """Leaves and checks what is stored since 0.7.0: postponed messages, hourly rates, reserved tokens and batches."""
 
-import contextlib
-from collections.abc import Callable, Iterator
-
-import grpc
-
 from tallymq.proto import broker_pb2 as pb
-from tallymq.proto import broker_pb2_grpc
+from tests.compatibility.broker_calls import Call, calls, next_lease, send
 from tests.compatibility.cli import Cli
-from tests.support.waiting import wait_for
 
-CALL_S = 60
 DAY_MS = 86_400_000
 RUN = [b"first", b"second", b"third"]
-
-Call = Callable[[str, object], object]
-
-
-@contextlib.contextmanager
-def _calls(administrator: Cli) -> Iterator[Call]:
-    metadata = [("authorization", f"Bearer {administrator.credential}")]
-    with grpc.insecure_channel(administrator.server) as channel:
-        stub = broker_pb2_grpc.BrokerStub(channel)
-        yield lambda method, request: getattr(stub, method)(request, metadata=metadata, timeout=CALL_S)
-
-
-def _receive(call: Call, topic: str, group: str, **options: int) -> list[pb.ReceivedMessage]:
-    request = pb.ReceiveRequest(topic=topic, consumer_group=group, max_messages=10, wait_ms=1_000, **options)
-    return list(call("Receive", request).messages)
-
-
-def _next_lease(call: Call, topic: str, group: str, **options: int) -> list[pb.ReceivedMessage]:
-    return wait_for(f"messages of {topic}", lambda: _receive(call, topic, group, **options))
-
-
-def _send(call: Call, topic: str, bodies: list[bytes], key: str = "") -> None:
-    call("Send", pb.SendRequest(messages=[pb.Message(topic=topic, key=key, body=body) for body in bodies]))
 
 
 def _prepare_batch(call: Call, name: str) -> list[pb.PrepareTransactionReply]:
@@ -57,14 +27,14 @@ def leave_work(administrator: Cli, name: str, pending_s: int) -> dict:
     administrator.run(f"topic create {name}-batch --queues 8")
     administrator.run(f"group create {name}-slow --max-rate 20/m")
     administrator.run(f"acl grant admin --permission decide --producer-group {name}")
-    with _calls(administrator) as call:
-        _send(call, f"{name}-postponed", [b"due", b"tomorrow"])
-        due, tomorrow = _next_lease(call, f"{name}-postponed", name)
+    with calls(administrator) as call:
+        send(call, f"{name}-postponed", [b"due", b"tomorrow"])
+        due, tomorrow = next_lease(call, f"{name}-postponed", name)
         for message, delay_ms in ((due, pending_s * 1_000), (tomorrow, DAY_MS)):
             assert call("Release", pb.ReleaseLeaseRequest(receipts=[message.receipt], delay_ms=delay_ms)).delayed
 
-        _send(call, f"{name}-run", RUN, key="k")
-        run = _next_lease(call, f"{name}-run", name, max_per_key=len(RUN), lease_ms=pending_s * 1_000)
+        send(call, f"{name}-run", RUN, key="k")
+        run = next_lease(call, f"{name}-run", name, max_per_key=len(RUN), lease_ms=pending_s * 1_000)
         tokens = {message.fencing_token for message in run}
         assert len(tokens) == len(RUN)
 
@@ -75,13 +45,13 @@ def leave_work(administrator: Cli, name: str, pending_s: int) -> dict:
 def check_work(administrator: Cli, name: str, notes: dict) -> None:
     """Check it after `pending_s`, and before a day has passed."""
     assert administrator.run(f"group show {name}-slow")["max_rate_per_hour"] == 1_200
-    with _calls(administrator) as call:
-        (due,) = _next_lease(call, f"{name}-postponed", name)
+    with calls(administrator) as call:
+        (due,) = next_lease(call, f"{name}-postponed", name)
         assert due.body == b"due"
         assert due.attempt == 1
         assert "postponed by its handler" in str(administrator.run("message trace", notes["tomorrow"]))
 
-        first = _next_lease(call, f"{name}-run", name)[0]
+        first = next_lease(call, f"{name}-run", name)[0]
         assert first.body == RUN[0]
         assert first.fencing_token > notes["last token"]
 
@@ -91,4 +61,4 @@ def check_work(administrator: Cli, name: str, notes: dict) -> None:
         call("Commit", pb.EndTransactionRequest(transaction_id=committed.transaction_id))
         for reply in others:
             call("Rollback", pb.EndTransactionRequest(transaction_id=reply.transaction_id))
-        assert [message.id for message in _next_lease(call, f"{name}-batch", name)] == list(committed.message_ids)
+        assert [message.id for message in next_lease(call, f"{name}-batch", name)] == list(committed.message_ids)

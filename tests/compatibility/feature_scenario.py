@@ -9,7 +9,7 @@ import json
 import sys
 from pathlib import Path
 
-from tests.compatibility import batches_and_waits, remoting
+from tests.compatibility import batches_and_waits, remoting, turns
 from tests.compatibility.cli import Cli
 from tests.compatibility.device import Device
 from tests.compatibility.http_client import Api
@@ -132,6 +132,7 @@ def main(tenant: str, file: Path) -> None:
     _mirror(administrator, Cli(SOURCE, notes["source administrator"]), tenant, file.with_name("mirror.key"))
     waits = batches_and_waits.leave_work(administrator, f"{tenant}-waits", PENDING_S)
     notes[tenant] = {"keys": keys, "output": _lasting_output(administrator, tenant), "waits": waits}
+    notes[tenant]["turns"] = turns.leave_work(administrator, f"{tenant}-turns", PENDING_S)
     file.write_text(json.dumps(given))
 
 

@@ -23,6 +23,7 @@ VERSION_0_4 = "58f98589"
 VERSION_0_5 = "dcf80cd9"
 VERSION_0_6 = "4e560561"
 VERSION_0_7 = "0a045c3a"
+VERSION_0_8 = "24147729"
 
 
 def recordings(pattern: str) -> list[Path]:

@@ -46,6 +46,7 @@ def features(folder: Path, source: str) -> dict:
             cli.note("mirror create copy --topic orders --group following --from", source)
             _topics_and_groups(cli)
             _dead_letters(cli)
+            _unfinished(cli)
             _purges(cli)
             _tenants(cli)
             found = _webhooks(cli, endpoint, folder)
@@ -55,6 +56,7 @@ def features(folder: Path, source: str) -> dict:
             found |= database_commands(cli, folder)
             _devices(cli, settings["listen_mqtt"])
             cli.note("shard sync-time 0 --yes", until=succeeds)
+            cli.note("cluster finish-upgrade --yes", until=succeeds)
             _users(cli, node)
     found |= cli.found | surface_peers.peer_calls(folder / "calls")
     return {name: fact for name, fact in found.items() if not PASSING_STATE.match(name)}
@@ -64,6 +66,7 @@ def _offline(cli: NotingCli, folder: Path) -> None:
     cli.note("cluster init a.example b.example c.example --out", folder / "init")
     cli.note("plan --reference --rate 1000 --disk 1TiB")
     cli.note("plan --reference --rate 1000 --clients 500")
+    cli.note("plan --reference --rate 1000 --topics 2 --beside")
     for line in ("context add test", "context use test", "context list", "context remove test"):
         cli.note(line)
 
@@ -105,6 +108,17 @@ def _dead_letters(cli: NotingCli) -> None:
     cli.note("dead-letter redrive strict jobs --dry-run --skip-overtaken")
     cli.note("dead-letter redrive strict jobs --yes --id", first)
     cli.note("dead-letter delete strict jobs --yes")
+
+
+def _unfinished(cli: NotingCli) -> None:
+    cli.note("topic create failing --queues 1 --beside jobs")
+    cli.run("message publish failing one --key k")
+    with Tally(f"tally://{cli.server}") as tally:
+        for message in tally.receive("failing", group="patient", limit=1):
+            message.nack(delay="1h", reason="not now")
+    cli.note("group unfinished patient", until=lambda code, found: code == 0 and found and found[0]["error"])
+    cli.note("group retry patient")
+    cli.note(f"group retry patient --id {'0' * 32}")
 
 
 def _purges(cli: NotingCli) -> None:

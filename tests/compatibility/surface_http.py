@@ -41,6 +41,9 @@ def http_api(port: int) -> dict:
     _consume(http)
     for path in READS:
         http.note(f"GET {path}")
+    http.note("GET groups/web/unfinished-messages")
+    http.note(f"POST {GROUP}/queues/0/retry", {})
+    http.note("POST cluster/finish-upgrade", {"dry_run": True})
     return http.found | openapi_facts(json.loads(read(port, "/openapi.json")))
 
 

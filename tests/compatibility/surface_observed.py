@@ -202,7 +202,7 @@ def read(port: int, path: str) -> str:
 def _pages(machine: Node) -> dict:
     port = machine.metrics_port
     # Samples of these appear only after a leader's first periodic scan.
-    periodic = ("tallymq_group_lag_messages{", "tallymq_retention_held_messages{")
+    periodic = ("tallymq_group_lag_messages{", "tallymq_group_overdue_seconds{", "tallymq_retention_held_messages{")
     wait_for("periodic metrics", lambda: all(map(read(port, "/metrics").__contains__, periodic)), pause_s=0.25)
     machine.wait_ready()
     found = metrics("supervisor metric", read(port, "/metrics"))
