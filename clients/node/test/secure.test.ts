@@ -1,8 +1,9 @@
 // TLS and tokens, against a cluster with authorization.
 import assert from "node:assert/strict";
+import dns from "node:dns/promises";
 import { readFileSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { Service, waitFor } from "./support.js";
+import { NODES, Service, waitFor } from "./support.js";
 
 const read = (name: string) => readFileSync(`${process.env.TEST_CERTIFICATES}/${name}`);
 const tls = { ca: read("ca.pem").toString(), cert: read("operator.pem"), key: read("operator-key.pem") };
@@ -19,6 +20,17 @@ test("wrong credentials stop the start", async (t) => {
   for (const wrong of [true, false, { ca: tls.ca }]) {
     await assert.rejects(Service.start(t, "driver", { tls: wrong, timeoutMs: 1_000 }), /check `nodes` and `tls`/);
   }
+});
+
+test("TLS verifies the name, and not the address that it resolves to", async (t) => {
+  // The certificates have the name localhost and the address 127.0.0.1.
+  t.mock.method(dns, "lookup", async () => ["127.0.0.1", "127.0.0.2"].map((address) => ({ address, family: 4 })));
+  const start = (name: string, timeoutMs?: number) => {
+    const nodes = NODES.map((node) => node.replace("127.0.0.1", name));
+    return Service.start(t, "driver", { nodes, tls, token: process.env.TEST_TOKEN, timeoutMs });
+  };
+  await assert.doesNotReject(start("localhost"));
+  await assert.rejects(start("other.test", 3_000), /check `nodes` and `tls`/);
 });
 
 test("a function is asked again after its token is rejected", async (t) => {

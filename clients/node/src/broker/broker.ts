@@ -2,13 +2,14 @@ import { setMaxListeners } from "node:events";
 import { Metadata, type MethodDefinition, type ServiceError, status } from "@grpc/grpc-js";
 import { describe, type Problems } from "../common/problems.js";
 import type { Settings } from "../common/settings.js";
-import { backoffMs, now, sleep } from "../common/time.js";
+import { backoffMs, now, sleep, within } from "../common/time.js";
 import { untraced } from "../common/tracing.js";
 import { TallyError } from "../errors.js";
 import { Certificates } from "./certificates.js";
 import { CircuitBreaker, type FailureKind, type Permit } from "./circuit-breaker.js";
 import { LAYOUT_REJECTED, Layouts } from "./layouts.js";
-import { type Node, Nodes } from "./nodes.js";
+import type { Node } from "./node.js";
+import { Nodes } from "./nodes.js";
 import {
   type Check,
   CONNECTION_FAILURES,
@@ -25,6 +26,10 @@ import { type TokenSettings, Tokens } from "./tokens.js";
 const ATTEMPT_MS = 6_000;
 const BACKOFF_MS_MAX = 500;
 const HEARTBEAT_MS = 3_000;
+/** So an idle stream of checks has a probe at every second heartbeat. */
+const PROBE_AFTER_MS = 4_000;
+/** A node lists topics only once it has caught up with the leader of the metadata. */
+const PING = { limit: 1 };
 /** A function may return a new token each time, so one call tries only so many more. */
 const NEW_TOKENS_MAX = 3;
 /** How a server before 0.7.0 answers the retry of a request that a batch has stored. This client reuses no id. */
@@ -41,6 +46,7 @@ interface Failure {
 /** Makes calls, and repeats them across nodes. All of its errors are TallyErrors. */
 export class Broker {
   readonly #settings: BrokerSettings;
+  readonly #certificates: Certificates;
   readonly #nodes: Nodes;
   readonly #tokens: Tokens;
   readonly #breaker: CircuitBreaker;
@@ -52,9 +58,10 @@ export class Broker {
   constructor(settings: BrokerSettings, problems: Problems) {
     this.#settings = settings;
     this.#tokens = new Tokens(settings, problems);
-    this.#nodes = new Nodes(settings.nodes, new Certificates(settings.tls, problems));
+    this.#certificates = new Certificates(settings.tls, problems);
+    this.#nodes = new Nodes(settings.nodes, this.#certificates);
     // Longer than a probe can take, so that the circuit stays open from one probe to the next.
-    this.#breaker = new CircuitBreaker(new Set(settings.nodes).size, 2 * settings.timeoutMs);
+    this.#breaker = new CircuitBreaker(() => this.#nodes.targets, 2 * settings.timeoutMs);
     this.#layouts = new Layouts((topic) => this.call("GetLayout", { topic }), settings.timeoutMs);
     this.#shared = new SharedCalls(this.#nodes, (attempt) => this.#attempt(attempt));
     setMaxListeners(0, this.#closing.signal); // Each call that pauses listens to it.
@@ -82,11 +89,12 @@ export class Broker {
 
   /** Fails for an outage, and for a wrong address, certificate or token. It needs no grant. */
   async ping(): Promise<void> {
-    await this.call("ListTopics", { limit: 1 });
+    await this.call("ListTopics", PING);
   }
 
   /** Passes on the group's checks and heartbeats, until the stream ends, fails or falls silent. */
   async streamChecks(producerGroup: string, receive: (check: Check) => void): Promise<void> {
+    if (!this.#nodes.pick().isConnected) await this.#nodes.search();
     const metadata = metadataOf(await this.#tokens.current());
     if (this.#closing.signal.aborted) throw closed();
     const node = this.#nodes.pick();
@@ -102,11 +110,15 @@ export class Broker {
       for await (const check of stream) {
         watchdog.refresh();
         receive(check);
+        // A node that other calls have left may have lost its peers. Its heartbeats would go on without any check.
+        if (node.isClosed) break;
+        if (check.heartbeat) void this.#probe(node).then(() => node.isClosed && stream.cancel());
       }
     } catch (cause) {
       throw this.#closing.signal.aborted ? closed() : this.#failed(node, cause as ServiceError).error;
     } finally {
       clearTimeout(watchdog);
+      stream.cancel();
       this.#running.delete(stream);
     }
   }
@@ -138,7 +150,7 @@ export class Broker {
       }
       if (this.#closing.signal.aborted || signal?.aborted) throw closed();
       const { error, kind, retryAfterMs } = this.#failed(node, cause, isRetry);
-      if (permit) this.#breaker.noteFailure(node.address, kind);
+      if (permit) this.#breaker.noteFailure(node.address.target, kind);
       if (isTokenRejected(error) && newTokens++ < NEW_TOKENS_MAX) {
         const rejected = token;
         token = await this.#tokens.current();
@@ -158,13 +170,34 @@ export class Broker {
 
   /** Calls the current node once. It throws only if the client is closed or the signal has aborted. */
   async #attempt(attempt: Attempt): Promise<Outcome> {
-    if (this.#closing.signal.aborted || attempt.signal?.aborted) throw closed();
-    const node = this.#nodes.pick();
+    const isCancelled = () => this.#closing.signal.aborted || attempt.signal?.aborted;
+    if (isCancelled()) throw closed();
+    let node = this.#nodes.pick();
+    if (!node.isConnected) {
+      await within(Math.max(attempt.deadline - now(), BACKOFF_MS_MAX), this.#nodes.search());
+      if (isCancelled()) throw closed();
+      node = this.#nodes.pick();
+      // On a channel that has failed, the call ends at once with the cause.
+      if (!node.isConnected && !node.hasFailed) return { node, cause: notConnected() };
+    }
     try {
-      return { node, reply: await this.#callNode(node, attempt) };
+      const reply = await this.#callNode(node, attempt);
+      // A poll may also end without messages at a node that has lost its peers.
+      if (attempt.waitMs === 0) node.probeAt = now() + PROBE_AFTER_MS;
+      return { node, reply };
     } catch (cause) {
       return { node, cause: cause as ServiceError };
     }
+  }
+
+  /** Leaves a node that cannot reach its cluster, which an idle client would not notice. It never throws. */
+  async #probe(node: Node): Promise<void> {
+    if (now() < node.probeAt) return;
+    node.probeAt = now() + PROBE_AFTER_MS;
+    const token = await this.#tokens.current().catch(() => undefined);
+    if (node.isClosed) return;
+    const ping = { method: "ListTopics", request: PING, token, deadline: Infinity, waitMs: 0 } as const;
+    await this.#callNode(node, ping).catch((cause) => this.#failed(node, cause));
   }
 
   #callNode(node: Node, { method, request, token, deadline, waitMs, signal }: Attempt) {
@@ -199,9 +232,11 @@ export class Broker {
     const [trailer] = cause.metadata?.get("grpc-status-details-bin") ?? [];
     const info = Buffer.isBuffer(trailer) ? errorInfoOf(trailer) : undefined;
     const mayBeTheNode = CONNECTION_FAILURES.includes(cause.code);
+    const expiry = !info && node.hasFailed ? this.#certificateExpiry(node, cause) : undefined;
     if (mayBeTheNode) this.#nodes.leave(node, !info && cause.code === status.DEADLINE_EXCEEDED);
+    if (expiry) return { error: expiry, kind: "refused", retryAfterMs: 0 };
     if (!info) {
-      const text = `The broker at ${node.address} did not answer. If this lasts, check \`nodes\` and \`tls\`.`;
+      const text = `The broker at ${node.address.label} did not answer. If this lasts, check \`nodes\` and \`tls\`.`;
       return {
         error: new TallyError(`${text} ${describe(cause)}`, { cause, retryable: mayBeTheNode }),
         kind: mayBeTheNode ? "unreachable" : "refused",
@@ -211,7 +246,7 @@ export class Broker {
     if (info.reason === STORED_IN_BATCH || (isRetry && info.reason === LAYOUT_REJECTED)) {
       // Only a newer server can find an earlier attempt. One may be behind the same load balancer.
       this.#nodes.leave(node, true);
-      const text = `OUTCOME_UNKNOWN: The broker at ${node.address} is too old for this retry. Finish the upgrade.`;
+      const text = `OUTCOME_UNKNOWN: The broker at ${node.address.label} is too old for this retry. Finish the upgrade.`;
       const error = new TallyError(text, { cause, code: "OUTCOME_UNKNOWN", retryable: true });
       return { error, kind: "refused", retryAfterMs: 0 };
     }
@@ -221,6 +256,17 @@ export class Broker {
     if (isTokenRejected(error)) this.#tokens.expire();
     const kind = mayBeTheNode ? "unavailable" : "refused";
     return { error, kind, retryAfterMs: Number(info.metadata.retry_after_ms ?? 0) };
+  }
+
+  /** A node only closes the connection of an expired certificate, so the client must name that cause itself. */
+  #certificateExpiry(node: Node, cause: ServiceError): TallyError | undefined {
+    if (!this.#certificates.expiredAt) return undefined;
+    this.#certificates.refresh(0);
+    const { expiredAt, credentials } = this.#certificates;
+    // After a renewal, the next attempt has the new certificate.
+    if (!expiredAt || node.credentials !== credentials) return undefined;
+    const text = `UNAUTHENTICATED: The client's certificate has expired at ${expiredAt.toISOString()}. Renew it.`;
+    return new TallyError(text, { cause, code: "UNAUTHENTICATED" });
   }
 }
 
@@ -233,6 +279,11 @@ function metadataOf(token: string | undefined): Metadata {
 
 function isTokenRejected({ code }: TallyError): boolean {
   return code === "UNAUTHENTICATED";
+}
+
+function notConnected(): ServiceError {
+  const details = "No node has accepted a connection in time.";
+  return Object.assign(new Error(details), { code: status.DEADLINE_EXCEEDED, details, metadata: new Metadata() });
 }
 
 function closed(): TallyError {

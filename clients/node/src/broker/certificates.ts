@@ -16,6 +16,7 @@ export class Certificates {
   #credentials = credentials.createInsecure();
   #pems: Pems | undefined;
   #readAt = -Infinity;
+  #validToMs = Infinity;
 
   /** @throws TallyError if `tls` is wrong */
   constructor(
@@ -33,6 +34,11 @@ export class Certificates {
   /** The same object until a file has changed. */
   get credentials(): ChannelCredentials {
     return this.#credentials;
+  }
+
+  /** When the client's certificate has expired, or undefined if it has not. */
+  get expiredAt(): Date | undefined {
+    return this.#validToMs < Date.now() ? new Date(this.#validToMs) : undefined;
   }
 
   /** Reads the files, unless the last read is recent. While they are half written, the credentials stay. */
@@ -57,6 +63,7 @@ export class Certificates {
     }
     this.#credentials = credentials.createSsl(pems.ca, pems.key, pems.cert);
     this.#pems = pems;
+    this.#validToMs = pems.cert ? Date.parse(new X509Certificate(pems.cert).validTo) : Infinity;
   }
 }
 

@@ -28,8 +28,9 @@ export class CircuitBreaker {
   #successes = 0;
   #probe: Permit | undefined;
 
+  /** @param addresses - returns those of all nodes, which change with the answers of DNS */
   constructor(
-    private readonly nodeCount: number,
+    private readonly addresses: () => string[],
     private readonly openMs: number,
   ) {}
 
@@ -63,7 +64,7 @@ export class CircuitBreaker {
       if (this.#unreachable.size === 0) this.#unreachableSince = now();
       this.#unreachable.add(address);
       const hasLasted = now() - this.#unreachableSince >= UNREACHABLE_MS_MIN;
-      if (hasLasted && this.#unreachable.size === this.nodeCount) this.#open();
+      if (hasLasted && this.addresses().every((each) => this.#unreachable.has(each))) this.#open();
     }
   }
 

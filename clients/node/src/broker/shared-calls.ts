@@ -2,7 +2,8 @@ import { type ServiceError, status } from "@grpc/grpc-js";
 import { sizeOf } from "../common/sizes.js";
 import { now } from "../common/time.js";
 import { Gatherer } from "./gatherer.js";
-import type { Node, Nodes } from "./nodes.js";
+import type { Node } from "./node.js";
+import type { Nodes } from "./nodes.js";
 import { CONNECTION_FAILURES, type Method, type PrepareRequest, type Reply } from "./protocol.js";
 
 /** The broker gives a larger message a frame of its own. */
