@@ -17,6 +17,7 @@ import { HalfMessages } from "./sending/halves.js";
 import { Home } from "./sending/home.js";
 import { Publisher, type Write } from "./sending/publisher.js";
 import { Database } from "./tables/database.js";
+import { Keepalives } from "./tables/keepalives.js";
 import { requireTables } from "./tables/schema.js";
 import { sql } from "./tables/sql.js";
 
@@ -52,6 +53,7 @@ interface Transactional<Tx> {
   readonly database: Database<Tx>;
   readonly publisher: Publisher<Tx>;
   readonly halves: HalfMessages;
+  readonly keepalives: Keepalives;
 }
 
 /** Connects the senders and consumers to the broker, and stops them in the right order. */
@@ -87,7 +89,8 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
     const database = await Database.open(settings.database);
     const tables = settings.mode === "relay" ? sql`tallymq_txn, tallymq_messages` : sql`tallymq_txn`;
     await database.transaction((db) => requireTables(db, tables));
-    return new BrokerEngine(settings, problems, tracing, { database, home: await Home.open(database) });
+    const home = await Home.open(database, !settings.failFast);
+    return new BrokerEngine(settings, problems, tracing, { database, home });
   }
 
   get publisher(): Publisher<Tx> | undefined {
@@ -159,7 +162,8 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
         ? tracing.prepare(messages, "outbox", () => anchor.insertForRelay(messages))
         : tracing.prepare(messages, "service", () => halves.write(anchor, messages, signal));
     };
-    return { database, halves, publisher: new Publisher(database, write, problems) };
+    const keepalives = new Keepalives(settings, problems);
+    return { database, halves, keepalives, publisher: new Publisher(database, write, problems) };
   }
 
   async #declare(subscriptions: readonly Subscription<Tx>[]): Promise<void> {
@@ -214,8 +218,8 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
 
   #applierOf(subscription: Subscription<Tx>): Applier<Tx> {
     if (!this.#transactional) return atLeastOnce as Applier<Tx>;
-    const { database, publisher } = this.#transactional;
-    const inbox = new InboxApplier(subscription, database, publisher, this.problems);
+    const { database, publisher, keepalives } = this.#transactional;
+    const inbox = new InboxApplier(subscription, database, publisher, keepalives, this.problems);
     if (!subscription.sagaParticipant) {
       const hasParticipant = () =>
         [...this.#consumers.keys()].some(

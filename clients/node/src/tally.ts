@@ -91,7 +91,7 @@ export class Tally<Tx = unknown> {
    * Creates the declared topics, and starts to answer checks and to run handlers. After a failure, it can be repeated.
    *
    * @throws TallyError if the database or the broker is unreachable, or a table, a topic or a consumer's grant is
-   * missing. With `failFast: false`, only the database can fail the start.
+   * missing. With `failFast: false`, only the database can fail the start, and not by being read-only.
    */
   async start(): Promise<void> {
     check(!this.closing, CLOSED);
@@ -188,6 +188,7 @@ export class Tally<Tx = unknown> {
       ? [...this.problems.current, ...blockages, ...HANDLER_PROBLEMS[this.handlerState]]
       : [this.closing ? CLOSED : NOT_STARTED];
     const ready = problems.length === 0;
+    if (isRunning) problems.push(...this.problems.notices);
     const hasClosed = this.closing && !this.engine;
     const [oldestHandler] = consumers.flatMap(({ running }) => running).sort((a, b) => b.runningMs - a.runningMs);
     return { healthy: ready, live: blockages.length === 0 && !hasClosed, ready, problems, oldestHandler };

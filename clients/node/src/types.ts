@@ -41,10 +41,23 @@ export interface TallyOptions<Tx> {
   checkAfterMs?: number;
   /** Whether publishes fail at once while the broker is known to be down. The default is false. */
   circuitBreaker?: boolean;
-  /** With false, `start` returns while the broker is down, and the client catches up later. The default is true. */
+  /**
+   * With false, `start` returns while the broker is down or the database is read-only, and the client catches up later.
+   * The default is true.
+   */
   failFast?: boolean;
   /** Whether messages get spans and carry their context. It needs `@opentelemetry/api`. The default is false. */
   tracing?: boolean;
+  /**
+   * Whether PostgreSQL probes the connection of a handler's transaction, and so frees its locks about 30 s after this
+   * machine has vanished. It never ends a live handler. The default is true.
+   */
+  databaseKeepalive?: boolean;
+  /**
+   * PostgreSQL's `tcp_user_timeout` for a handler's transaction. It also covers a machine that vanishes while a reply
+   * is on its way, but ends a handler that stops reading a large result for this long. The default is none.
+   */
+  databaseTcpTimeoutMs?: number;
   /** The default is `console`. */
   logger?: Logger;
 }
@@ -174,7 +187,7 @@ export interface Health {
 export interface HealthReport extends Health {
   /** False only if a restart helps, and so never for an outage. */
   live: boolean;
-  /** Whether there are no problems. It equals `healthy`. */
+  /** Whether there are no problems other than blocked messages. It equals `healthy`. */
   ready: boolean;
   /** Undefined if no handler runs. A call that was abandoned at its time limit does not count. */
   oldestHandler: RunningHandler | undefined;

@@ -19,7 +19,11 @@ async function tokensOf(service: Service): Promise<string[]> {
 /** Starts a service whose handler writes its payload, and waits until the key has a row. */
 async function startWriting(t: TestContext, stack = "driver"): Promise<Service> {
   const service = await Service.start(t, stack);
-  service.tally.handle(service.topic, ({ payload }, tx) => service.write(tx, payload));
+  service.tally.handle(service.topic, async ({ payload }, tx) => {
+    await service.write(tx, payload);
+    // This role may not read the client's tables.
+    if (IS_POSTGRES) await service.sql("SET LOCAL ROLE pg_monitor", tx);
+  });
   await service.tally.send(service.topic, "first", { key: "k" });
   await waitFor("the first row", async () => (await service.rows()).length > 0);
   return service;
@@ -43,7 +47,10 @@ for (const stack of IS_POSTGRES ? [...STACKS, "postgresJs3"] : STACKS) {
     const calls = query.mock.calls.map((call) => call.arguments);
     const begin = calls.findIndex(([, { text }]) => text.includes("INTO tallymq_inbox"));
     const own = calls.slice(begin).filter(([tx]) => tx === calls[begin]?.[0]);
-    const count = own.findIndex(([, { text }]) => text.includes("turn IN")) + 1;
+    const last = IS_POSTGRES ? "CLOSE tallymq_open" : "turn IN";
+    // MySQL sets and restores the limit of a wait, because the consumer has just started.
+    const usual = own.filter(([, { text }]) => !text.includes("@tallymq_wait"));
+    const count = usual.findIndex(([, { text }]) => text.includes(last)) + 1;
     // With the handler's statement, and without BEGIN and COMMIT.
     const wantedOnPostgres = stack === "prisma" ? 5 : 4;
     assert.equal(count, IS_POSTGRES ? wantedOnPostgres : 7);
@@ -65,8 +72,8 @@ test("a duplicate leaves its key's row alone", async (t) => {
 });
 
 if (IS_POSTGRES) {
-  for (const level of ["REPEATABLE READ", "SERIALIZABLE"]) {
-    test(`a delivery is stale at ${level} if its key's row is pruned after the snapshot`, async (t) => {
+  for (const level of ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"]) {
+    test(`a delivery is stale at ${level} if its key's row is pruned after the first statement`, async (t) => {
       const service = await startWriting(t);
       const ofTopic = `WHERE topic = '${service.name}'`;
       await service.sql(`UPDATE tallymq_turn SET token = ${HIGH_TOKEN} ${ofTopic}`);
@@ -83,6 +90,26 @@ if (IS_POSTGRES) {
       };
       await expectStale(service);
     });
+
+    test(`a delivery is stale at ${level} if its claim waits for the pruning of its key's row`, async (t) => {
+      const service = await startWriting(t);
+      const ofTopic = `WHERE topic = '${service.name}'`;
+      await service.sql(`UPDATE tallymq_turn SET token = ${HIGH_TOKEN} ${ofTopic}`);
+      const { adapter } = service.stack;
+      const { query } = adapter;
+      adapter.query = async (tx, statement) => {
+        if (statement.text.includes("INTO tallymq_inbox"))
+          await service.sql(`SET TRANSACTION ISOLATION LEVEL ${level}`, tx);
+        return query(tx, statement);
+      };
+      let refusal: Promise<void> | undefined;
+      await service.transaction(async (tx) => {
+        await service.sql(`DELETE FROM tallymq_turn ${ofTopic}; ${insertToken(service, "queue 0", HIGH_TOKEN)}`, tx);
+        refusal = expectStale(service);
+        await waitFor("the claim", async () => (await service.sql("SELECT FROM pg_locks WHERE NOT granted")).length);
+      });
+      await refusal;
+    });
   }
 
   test("the statements go singly if the adapter refuses to join them after all", async (t) => {
@@ -96,17 +123,33 @@ if (IS_POSTGRES) {
     assert.deepEqual(await service.rows(), ["a"]);
   });
 
+  // Prisma is the one adapter that cannot join statements.
+  for (const stack of ["driver", "prisma"]) {
+    test(`a handler under a tenant's role commits through ${stack}, and obeys the watermark`, async (t) => {
+      const service = await startWriting(t, stack);
+      assert.deepEqual(service.logs, []);
+      await service.sql(insertToken(service, "queue 0", HIGH_TOKEN));
+      await expectStale(service);
+    });
+  }
+
   test("an error in reading the watermark is named, and uses no attempt", async (t) => {
     const service = await Service.start(t);
+    const { adapter } = service.stack;
+    const { query } = adapter;
+    let reads = 0;
+    adapter.query = async (tx, statement) => {
+      if (statement.text.includes("turn IN") && ++reads === 1) await service.sql("SET LOCAL ROLE pg_monitor", tx);
+      return query(tx, statement);
+    };
     const attempts: number[] = [];
     const problems: string[] = [];
     await service.tally.send(service.topic, "a", { key: "k" });
-    await service.received(async ({ attempt }, tx) => {
-      // This role may not read the client's tables.
-      if (attempts.push(attempt) > 1) problems.push(...service.tally.health().problems);
-      else await service.sql("SET LOCAL ROLE pg_monitor", tx);
+    await service.received(({ attempt }) => {
+      attempts.push(attempt);
+      problems.push(...service.tally.health().problems);
     });
-    assert.deepEqual(attempts, [1, 1]);
+    assert.deepEqual(attempts, [1]);
     assert.match(problems.join(), /permission denied for table tallymq_turn/);
   });
 

@@ -27,6 +27,9 @@ export interface Start {
   tracing?: boolean;
   payload?: "text" | "values";
   resource_ms?: number;
+  database_keepalive?: boolean;
+  database_tcp_timeout_ms?: number;
+  shutdown_timeout_ms?: number;
 }
 
 export interface Content {
@@ -40,6 +43,8 @@ export interface Service {
   tally: Tally;
   start(): Promise<unknown>;
   close(): Promise<unknown>;
+  /** Whether a stop has a time limit, and so must not wait for the pool. */
+  isStopLimited?: boolean;
 }
 
 const FORMATS = { text: "text", values: "exact-json" } as const;
@@ -66,6 +71,8 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     failFast: settings.fail_fast,
     mode: settings.mode,
     tracing: settings.tracing,
+    databaseKeepalive: settings.database_keepalive,
+    databaseTcpTimeoutMs: settings.database_tcp_timeout_ms,
     logger: { warn: (text) => log("warning", text), error: (text) => log("error", text) },
   };
   const options = {
@@ -86,7 +93,9 @@ export async function createService(settings: Start, handler: Handler<unknown>):
   }
   const tally = new Tally(clientOptions);
   register(tally);
-  return { stack, tally, start: () => tally.start(), close: () => tally.close() };
+  const limitMs = settings.shutdown_timeout_ms;
+  const isStopLimited = limitMs !== undefined;
+  return { stack, tally, start: () => tally.start(), close: () => tally.close(limitMs), isStopLimited };
 }
 
 export function toPayload({ label, text, values }: Content): { format?: Topic["format"]; payload: unknown } {

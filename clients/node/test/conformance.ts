@@ -124,9 +124,11 @@ function reportHealth({ tally }: Service): void {
   emit("health", { live, ready, problems, oldest_handler: oldest });
 }
 
-async function stop({ stack, close }: Service): Promise<void> {
+async function stop({ stack, close, isStopLimited }: Service): Promise<void> {
   await close();
-  await stack.close();
+  const closing = stack.close();
+  if (isStopLimited) closing.catch(console.error);
+  else await closing;
   emit("stopped");
 }
 

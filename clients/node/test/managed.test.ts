@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Message, mysql2Adapter, pgAdapter } from "tallymq";
-import { STACKS, VARIANTS } from "./stacks.js";
+import { open, run, STACKS, VARIANTS } from "./stacks.js";
 import { DATABASE_URL, IS_POSTGRES, Service, SLEEP, waitFor } from "./support.js";
 
 /** These do not safely survive the end of a session. */
@@ -35,19 +35,41 @@ test("a read-only connection", { concurrency: true }, async (t) => {
       assert.deepEqual(await attemptsOf(service), [1]);
       assert.equal(service.tally.health().live, true);
     });
-  const endsLiveness = (stack: string) =>
-    t.test(`in the pool of ${stack} ends the liveness until a write succeeds`, async (t) => {
+  const isKept = (stack: string) =>
+    t.test(`in the pool of ${stack} leaves the client live, because its server is a primary`, async (t) => {
       const service = await Service.start(t, stack, {}, 1);
       await setAccess(service, "READ ONLY");
       const attempts = attemptsOf(service);
-      await waitFor("the blockage", () => !service.tally.health().live);
-      assert.match(service.tally.health().problems.join(), /cannot discard it/);
+      await waitFor("the refusal", () => /read.only/.test(service.tally.health().problems.join()));
+      assert.equal(service.tally.health().live, true);
       await setAccess(service, "READ WRITE");
       assert.deepEqual(await attempts, [1]);
-      assert.equal(service.tally.health().live, true);
     });
   const stacks = IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS;
-  await Promise.all(stacks.map((stack) => (KEEPERS.includes(stack) ? endsLiveness(stack) : isDiscarded(stack))));
+  await Promise.all(stacks.map((stack) => (KEEPERS.includes(stack) ? isKept(stack) : isDiscarded(stack))));
+});
+
+test("without failFast, a client starts while the database is read-only, and catches up", async (t) => {
+  const service = await Service.create(t, "driver", { failFast: false });
+  const { adapter } = service.stack;
+  const { transaction } = adapter;
+  const readOnly = `SET ${IS_POSTGRES ? "" : "SESSION "}TRANSACTION READ ONLY`;
+  adapter.transaction = (work, ...options) =>
+    transaction(
+      async (tx) => {
+        await service.sql(readOnly, tx);
+        // MySQL applies the mode from the next transaction on.
+        if (!IS_POSTGRES) await service.sql("BEGIN", tx);
+        await work(tx);
+      },
+      ...options,
+    );
+  await service.tally.start();
+  await waitFor("the problem", () => /read.only/i.test(service.tally.health().problems.join()));
+  assert.equal(service.tally.health().live, true);
+  adapter.transaction = transaction;
+  await waitFor("readiness", () => service.tally.health().ready);
+  assert.deepEqual(await attemptsOf(service), [1]);
 });
 
 test("a handler's write to another database that is read-only uses an attempt", async (t) => {
@@ -58,6 +80,25 @@ test("a handler's write to another database that is read-only uses an attempt", 
 });
 
 if (IS_POSTGRES) {
+  test("a session that stays read-only after its spell ends the liveness, if the pool must keep it", async (t) => {
+    const admin = await Service.create(t);
+    await admin.sql(`CREATE ROLE ${admin.name} LOGIN SUPERUSER`);
+    await admin.sql(`ALTER ROLE ${admin.name} SET default_transaction_read_only = on`);
+    const stack = await open("kysely", DATABASE_URL.replace(/\/\/\w+/, `//${admin.name}`), 1);
+    const service = await Service.create(t, "driver", { database: stack.adapter, failFast: false });
+    t.after(() => stack.close());
+    const { tally } = service;
+    await tally.start();
+    await waitFor("the refusal", () => /read.only/.test(tally.health().problems.join()));
+    assert.equal(tally.health().live, true);
+
+    await admin.sql(`ALTER ROLE ${admin.name} RESET default_transaction_read_only`);
+    await waitFor("the blockage", () => !tally.health().live);
+    assert.match(tally.health().problems.join(), /cannot discard it/);
+    await run(stack, stack.pool, "SET default_transaction_read_only = off");
+    await waitFor("liveness", () => tally.health().live);
+  });
+
   test("the time limit cancels a statement under SET ROLE", async (t) => {
     const admin = await Service.create(t);
     await admin.sql(`CREATE ROLE ${admin.name}`);

@@ -26,9 +26,13 @@ export class Starter {
   }
 
   /** @param id - a hexadecimal digit */
+  stepOf(id: string): string {
+    return `${this.#stepPrefix}0${id}`;
+  }
+
   async send(id: string, phase: SagaCommand["phase"], replyTo: string): Promise<void> {
     const { name, tally } = this.service;
-    const step = `${this.#stepPrefix}0${id}`;
+    const step = this.stepOf(id);
     const fields = { id, name, phase, step, group: name, topic: name, "reply-to": replyTo, results: "[]" };
     const headers = Object.fromEntries(
       Object.entries(fields).map(([field, value]) => [`tallymq-saga-${field}`, value]),

@@ -2,10 +2,13 @@
 
 from tests.support.servers import Postgres
 
+SLOW_SUITES = ["blocks"]
+"""These wait for locks and delays, and so belong to the soak tier."""
+
 
 def suites_for(server) -> list[str]:
-    common = ["adapters", "batches", "claims", "client", "managed", "mistakes", "production"]
-    return [*common, "lifecycle", "nestjs"] if isinstance(server, Postgres) else common
+    common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production"]
+    return [*common, "lifecycle", "nestjs", "nodes"] if isinstance(server, Postgres) else common
 
 
 def addresses_of(cluster, server) -> dict[str, str]:

@@ -10,7 +10,7 @@ from tallymq import Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
-from tests.clients.node.suites import addresses_of, suites_for
+from tests.clients.node.suites import SLOW_SUITES, addresses_of, suites_for
 from tests.compatibility.releases import VERSION_0_6, export
 from tests.support import nodejs, toolchains
 from tests.support.credentials import enable_authorization
@@ -38,12 +38,30 @@ def test_the_adapters_and_the_client(database, tmp_path):
     with Cluster.create(tmp_path, node_count=1) as cluster, database() as server:
         cluster.start()
         for name in suites_for(server):
-            assert_node_tests_pass(name, cluster, server)
+            if name not in SLOW_SUITES:
+                assert_node_tests_pass(name, cluster, server)
         # Python can answer the checks of Node.js only if both name the database alike, through every ORM.
         with server.connect() as db, db.cursor() as cursor:
             stamp = drive(adapter_of(db), db, identify("postgresql" if database is Postgres else "mysql")).stamp
             cursor.execute("SELECT producer_group FROM tallymq_relay WHERE owner = 'server'")
             assert list(cursor.fetchall()) == [("server {:016x} {:016x}".format(*stamp),)]
+
+
+@pytest.mark.soak
+@pytest.mark.needs_npm
+@pytest.mark.parametrize("name", SLOW_SUITES)
+@pytest.mark.parametrize(
+    "database",
+    [
+        pytest.param(Postgres, marks=pytest.mark.needs_postgres),
+        pytest.param(MariaDb, marks=pytest.mark.needs_mariadb),
+        pytest.param(MySql, marks=pytest.mark.needs_mysql),
+    ],
+)
+def test_a_slow_suite(name, database, tmp_path):
+    with Cluster.create(tmp_path, node_count=1) as cluster, database() as server:
+        cluster.start()
+        assert_node_tests_pass(name, cluster, server)
 
 
 @pytest.mark.soak

@@ -1,5 +1,6 @@
 import { within } from "../common/time.js";
 import { asksForDelay } from "../errors.js";
+import { Blocked } from "../tables/failures.js";
 import { type Isolation, lateStatement } from "./adapter.js";
 
 /** A ROLLBACK waits behind a statement in flight. After this time, closing the connection rolls back instead. */
@@ -58,18 +59,20 @@ export async function transact<Connection extends Queryable>(
   } catch (error) {
     hasFailed = true;
     // Any other error may come from a server that has become a replica.
-    const mayKeep = asksForDelay(error) && !hasEscaped;
-    if (mayKeep && (await within(ROLLBACK_MS_MAX, rollBackIfClean(borrowed)))) borrowed.release();
+    const isUntouched = error instanceof Blocked;
+    const mayKeep = isUntouched || (asksForDelay(error) && !hasEscaped);
+    if (mayKeep && (await within(ROLLBACK_MS_MAX, rollBackIfClean(borrowed, isUntouched)))) borrowed.release();
     else borrowed.destroy();
     throw error;
   }
   borrowed.release();
 }
 
-async function rollBackIfClean(borrowed: Borrowed<Queryable>): Promise<boolean> {
+/** @param isUntouched - whether no handler has had the connection */
+async function rollBackIfClean(borrowed: Borrowed<Queryable>, isUntouched: boolean): Promise<boolean> {
   try {
     // It asks first, because after the ROLLBACK a pooler gives the session to another client.
-    if (!(await borrowed.isSessionClean())) return false;
+    if (!isUntouched && !(await borrowed.isSessionClean())) return false;
     await borrowed.connection.query("ROLLBACK");
     return true;
   } catch {

@@ -73,6 +73,7 @@ export class Problems {
   readonly #failing = new Map<string, string>();
   readonly #loopFailsSince = new Map<string, number>();
   readonly #loggedAt = new Map<string, number>();
+  readonly #notices: (() => string | undefined)[] = [];
 
   constructor(logger: Logger) {
     this.#logger = logger;
@@ -87,6 +88,16 @@ export class Problems {
       ...failing.map(([activity, cause]) => `${activity} fails: ${cause}`),
       ...stalled.map(([activity, cause]) => `${activity} keeps failing: ${cause}`),
     ];
+  }
+
+  /** The problems that leave the client ready, because all its other work goes on. */
+  get notices(): string[] {
+    return this.#notices.flatMap((current) => current() ?? []);
+  }
+
+  /** @param current - returns the text while the problem lasts */
+  addNotice(current: () => string | undefined): void {
+    this.#notices.push(current);
   }
 
   /** Like `report`, for a background loop. If its failures last, it gets a second line, which all libraries share. */

@@ -17,6 +17,7 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
   const { service, database, nodes = ["127.0.0.1:7070"], tls = false, token, mode = "half", topics = [] } = options;
   const { poolSize, timeoutMs = 15_000, checkAfterMs = 6_000, logger = console } = options;
   const { tokenFile, circuitBreaker = false, failFast = true, tracing = false } = options;
+  const { databaseKeepalive = true, databaseTcpTimeoutMs: tcpTimeoutMs } = options;
   check(
     typeof database?.query === "function" && typeof database.transaction === "function" && !("connect" in database),
     "`database` must be an adapter, such as pgAdapter(pool). A service without one passes `noDatabase`.",
@@ -48,6 +49,9 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
     circuitBreaker: checkBoolean("circuitBreaker", circuitBreaker),
     failFast: checkBoolean("failFast", failFast),
     tracing: checkBoolean("tracing", tracing),
+    databaseKeepalive: checkBoolean("databaseKeepalive", databaseKeepalive),
+    databaseTcpTimeoutMs:
+      tcpTimeoutMs === undefined ? undefined : checkRange("databaseTcpTimeoutMs", tcpTimeoutMs, 1, 24 * HOUR_MS),
     logger,
   };
   refuseUnknown(options, Object.keys(settings));

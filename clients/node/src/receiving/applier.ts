@@ -7,8 +7,14 @@ import { isVerdict } from "./handling.js";
 /** Calls the handler. */
 export type Handle<Tx> = (tx: Tx, saga?: SagaCommand) => Promise<void>;
 
-/** `failed` uses an attempt unless its error is a Postpone, and `outage` does not. */
-export type Outcome = { kind: "applied" | "duplicate" } | { kind: "failed" | "outage"; error: unknown };
+/**
+ * `failed` uses an attempt unless its error is a Postpone, and `outage` does not. Nor does `blocked`: another session
+ * holds the message's rows, so its handler has not run.
+ */
+export type Outcome =
+  | { kind: "applied" | "duplicate" }
+  | { kind: "failed" | "outage"; error: unknown }
+  | { kind: "blocked"; delayMs: number };
 
 /** Runs the attempts of one consumer, and tells a message's failures from outages. */
 export interface Applier<Tx> {

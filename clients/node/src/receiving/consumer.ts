@@ -6,7 +6,7 @@ import type { Problems } from "../common/problems.js";
 import type { Subscription } from "../common/settings.js";
 import { now, sleep, within } from "../common/time.js";
 import type { Tracing } from "../common/tracing.js";
-import { Reject } from "../errors.js";
+import { Postpone, Reject } from "../errors.js";
 import { isCommandFor } from "../sagas/protocol.js";
 import type { RunningHandler } from "../types.js";
 import type { Applier, Handle, Outcome } from "./applier.js";
@@ -227,6 +227,10 @@ export class Consumer<Tx> {
     } else if (outcome.kind === "failed") {
       this.shared.problems.clear(this.#handling);
       void this.#leases.fail(message, outcome.error, backlog.removeFollowers(message));
+    } else if (outcome.kind === "blocked") {
+      this.shared.problems.clear(this.#handling);
+      // Unlike a release, this has a delay, and the message stops being a suspect that keeps the others waiting.
+      void this.#leases.fail(message, new Postpone(outcome.delayMs), backlog.removeFollowers(message));
     } else {
       if (outcome.kind === "outage") this.shared.problems.report(this.#handling, outcome.error);
       // A released message is due again at once, and would meet the same trouble.

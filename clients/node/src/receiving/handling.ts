@@ -2,7 +2,7 @@ import type { Received } from "../broker/protocol.js";
 import { asksForDelay, Postpone, Reject } from "../errors.js";
 import { HandlerRun, type Publisher } from "../sending/publisher.js";
 import { isConflict } from "../tables/failures.js";
-import { mark, selectTransactionKey, type TransactionState, unmark } from "../tables/mark.js";
+import { mark, selectTransactionKey, unmark } from "../tables/mark.js";
 import type { Session } from "../tables/sql.js";
 import { StaleDelivery } from "./inbox.js";
 import type { Interrupter } from "./interrupter.js";
@@ -28,8 +28,8 @@ interface Claimed {
   readonly cause: string;
   /** If it is missing, the database is asked. */
   readonly transactionKey?: string | undefined;
-  /** Replaces `unmark` after a handler that has succeeded. Its error is passed on. */
-  readonly unmarkAfterSuccess?: () => Promise<TransactionState>;
+  /** Replaces `mark`. Its error is passed on. */
+  readonly mark?: () => Promise<void>;
 }
 
 /** Returns whether the handler itself has said what becomes of the message. */
@@ -54,7 +54,7 @@ export async function runHandler(
   claimed: Claimed,
   handle: () => unknown,
 ): Promise<Failure | undefined> {
-  await mark(db);
+  await (claimed.mark ? claimed.mark() : mark(db));
   const key = claimed.transactionKey ?? (await selectTransactionKey(db));
   const run = new HandlerRun(claimed.cause);
   let thrown: { error: unknown } | undefined;
@@ -68,10 +68,7 @@ export async function runHandler(
     if (publisher.runs.get(key) === run) publisher.runs.delete(key);
   }
   const isTimedOut = thrown?.error instanceof HandlerTimeout;
-  let state: TransactionState;
-  if (isTimedOut) state = await interrupter.unmark(db, key);
-  else if (thrown || run.failure || !claimed.unmarkAfterSuccess) state = await unmark(db);
-  else state = await claimed.unmarkAfterSuccess();
+  const state = await (isTimedOut ? interrupter.unmark(db, key) : unmark(db));
   const failure = isTimedOut || isVerdict(thrown?.error) ? thrown : (run.failure ?? thrown);
   // A retry would repeat whatever has committed. MySQL itself ends a transaction at a deadlock, and keeps nothing of it.
   if (state === "ended" && !isConflict(thrown?.error)) {

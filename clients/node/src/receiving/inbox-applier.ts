@@ -7,12 +7,15 @@ import { asksForDelay, Reject, TallyError } from "../errors.js";
 import type { Publisher } from "../sending/publisher.js";
 import type { Database, Transactions } from "../tables/database.js";
 import { isServerReadOnly } from "../tables/failover.js";
-import { explain, isConflict, isConstraintViolation, isReadOnly } from "../tables/failures.js";
+import { Blocked, explain, isConflict, isConstraintViolation, isReadOnly } from "../tables/failures.js";
 import type { Claim } from "../tables/inbox.js";
+import type { Keepalives } from "../tables/keepalives.js";
+import type { RowWait } from "../tables/row-wait.js";
 import type { Session } from "../tables/sql.js";
 import { type Applier, type Handle, hasMissedBroker, type Outcome } from "./applier.js";
+import { Blocks, type Try } from "./blocks.js";
 import { type Failure, isVerdict, runHandler } from "./handling.js";
-import { Inbox, StaleDelivery } from "./inbox.js";
+import { Inbox, type Reading, StaleDelivery } from "./inbox.js";
 import { Interrupter } from "./interrupter.js";
 import { HandlerTimeout } from "./worker.js";
 
@@ -31,7 +34,8 @@ export class HandlerMistake extends Error {}
 export interface Interceptor {
   /** Runs before the transaction begins. */
   readAhead(database: Transactions): Promise<void>;
-  enter(db: Session): Promise<Entry>;
+  /** @param wait - the limit of a wait for the interceptor's rows */
+  enter(db: Session, wait: RowWait): Promise<Entry>;
 }
 
 /** What an interceptor has decided in one transaction. */
@@ -45,16 +49,19 @@ export interface Entry {
 export class InboxApplier<Tx> implements Applier<Tx> {
   readonly #inbox: Inbox;
   readonly #interrupter: Interrupter<Tx>;
+  readonly #blocks: Blocks;
   readonly #lossesById = new Map<string, number>();
 
   constructor(
     private readonly subscription: Subscription<Tx>,
     private readonly database: Database<Tx>,
     private readonly publisher: Publisher<Tx>,
+    private readonly keepalives: Keepalives,
     private readonly problems: Problems,
   ) {
     this.#inbox = new Inbox(subscription.group, subscription.topic, database, problems);
     this.#interrupter = new Interrupter(database, problems);
+    this.#blocks = new Blocks(subscription, database, problems);
   }
 
   async verify(): Promise<void> {
@@ -68,11 +75,16 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     abandoned: AbortSignal,
     interceptor?: Interceptor,
   ): Promise<Outcome> {
-    let outcome = await this.#applyOnce(message, handle, abandoned, interceptor);
+    const applyOnce = () => this.#applyOnce(message, handle, abandoned, interceptor);
+    const { expressions } = this.keepalives;
+    let outcome = await applyOnce();
+    // The server has refused the keepalives, and the next transaction goes without them.
+    if (outcome.kind === "outage" && this.keepalives.expressions !== expressions) outcome = await applyOnce();
     for (let retries = 0; retries < CONFLICT_RETRIES_MAX && isWorthRepeating(outcome); retries++) {
       if (!(await sleep(backoffMs(retries, CONFLICT_BACKOFF_MS_MAX), abandoned))) break;
-      outcome = await this.#applyOnce(message, handle, abandoned, interceptor);
+      outcome = await applyOnce();
     }
+    if (outcome.kind !== "blocked") this.#blocks.noteUnblocked(message);
     if (outcome.kind === "failed" && !abandoned.aborted) {
       await this.#inbox.fence(message).catch((error) => {
         this.problems.logRarely("warn", "The fencing token of a failed attempt was not stored", describe(error));
@@ -93,23 +105,26 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     let isDuplicate = false;
     const rollbackOverdue = new AbortController();
     try {
+      this.database.failover.admitWrite();
       // A handler that is added after the start has not been verified.
       if (this.subscription.timeoutMs) await this.#interrupter.requireSafeAdapter();
       await interceptor?.readAhead(this.database);
       const reading = await this.#inbox.readHorizons();
+      const attempt = this.#blocks.begin(message);
       const work = async (tx: Tx) => {
         const db = this.database.session(tx);
         let failure: Failure | undefined;
         try {
-          const claim = await this.#inbox.claim(db, message, reading);
+          const claim = await this.#claim(db, message, reading, attempt.wait);
           isDuplicate = !claim;
           if (!claim) return;
-          const entry = await interceptor?.enter(db);
+          const entry = await interceptor?.enter(db, attempt.wait);
+          this.#blocks.noteUnblocked(message);
           abandoned.throwIfAborted();
           failure = await this.#handleClaimed(message, claim, handle, tx, db, entry);
           abandoned.throwIfAborted();
         } catch (error) {
-          outcome = isRefusal(error) ? { kind: "failed", error } : { kind: "outage", error: explain(error) };
+          outcome = this.#judgeOwnWork(attempt, error);
           await this.database.failover.noteFailure(db, error);
           throw error;
         }
@@ -135,6 +150,15 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     }
   }
 
+  async #claim(db: Session, message: Received, reading: Reading, wait: RowWait): Promise<Claim | undefined> {
+    try {
+      return await this.#inbox.claim(db, message, reading, { wait, keepalives: this.keepalives.expressions });
+    } catch (error) {
+      if (db.isPostgres) this.keepalives.noteFailure(error);
+      throw error;
+    }
+  }
+
   async #handleClaimed(
     message: Received,
     claim: Claim,
@@ -147,12 +171,13 @@ export class InboxApplier<Tx> implements Applier<Tx> {
       const claimed = {
         cause: message.cause,
         transactionKey: claim.transactionKey,
-        unmarkAfterSuccess: () => this.#inbox.unmarkAndConfirm(db, message, claim),
+        mark: () => this.#inbox.markBeforeHandler(db, message, claim),
       };
       const failure = await runHandler(db, this.publisher, this.#interrupter, claimed, () => handle(tx));
       // The same error may come from the handler's own read-only transaction, or from another database.
       if (failure && isReadOnly(failure.error) && (await isServerReadOnly(db))) throw explain(failure.error);
       if (failure) return failure;
+      if (!db.isPostgres) await this.#inbox.confirm(db, message, claim);
     } else {
       await this.#inbox.confirm(db, message, claim);
     }
@@ -160,6 +185,11 @@ export class InboxApplier<Tx> implements Applier<Tx> {
     // Outside `runHandler` the reply gets no derived id, so the starter's inbox does not skip the answer to a repeat.
     if (reply) await this.publisher.publish(tx, () => [reply]);
     return undefined;
+  }
+
+  #judgeOwnWork(attempt: Try, error: unknown): Outcome {
+    if (error instanceof Blocked) return { kind: "blocked", delayMs: this.#blocks.noteBlocked(attempt) };
+    return isRefusal(error) ? { kind: "failed", error } : { kind: "outage", error: explain(error) };
   }
 
   #judge({ id }: Received, { error, isConnectionLost }: Failure): Outcome {

@@ -4,8 +4,8 @@ import { now } from "../common/time.js";
 import { Reject } from "../errors.js";
 import type { Database, Transactions } from "../tables/database.js";
 import { isSettingMissing } from "../tables/failures.js";
-import { type Claim, type Horizons, InboxTables } from "../tables/inbox.js";
-import { type TransactionState, unmark, unmarkAndRun } from "../tables/mark.js";
+import { type Claim, type Horizons, InboxTables, type Limits } from "../tables/inbox.js";
+import { mark } from "../tables/mark.js";
 import { requireTables } from "../tables/schema.js";
 import { type Session, sql } from "../tables/sql.js";
 
@@ -24,7 +24,7 @@ export class StaleDelivery extends Error {
 }
 
 /** The horizons, and when the query for them began. */
-interface Reading {
+export interface Reading {
   readonly beganAt: number;
   readonly horizons: Horizons;
 }
@@ -34,6 +34,7 @@ interface Reading {
  *
  * On MySQL, a plain SELECT before the handler would take the snapshot too early: a handler that locks a row and then
  * reads must see the latest commits. So the horizons are read before the transaction, and the watermark at its end.
+ * On PostgreSQL the watermark is read before the handler, which may take a role that has no grant on the tables.
  */
 export class Inbox {
   readonly #tables: InboxTables;
@@ -69,10 +70,10 @@ export class Inbox {
   /**
    * Inserts the inbox rows and locks the key. Returns undefined for a duplicate.
    *
-   * @throws StaleDelivery, or Reject if the message's row may have been pruned
+   * @throws Blocked, StaleDelivery, or Reject if the message's row may have been pruned
    */
-  async claim(db: Session, message: Received, earlier: Reading): Promise<Claim | undefined> {
-    const claim = await this.#tables.claim(db, message);
+  async claim(db: Session, message: Received, earlier: Reading, limits: Limits): Promise<Claim | undefined> {
+    const claim = await this.#tables.claim(db, message, limits);
     if (!claim) {
       if (await this.#tables.differs(db, message)) this.#warnOfDifference(message);
       return undefined;
@@ -87,7 +88,8 @@ export class Inbox {
   }
 
   /**
-   * Call this after the handler.
+   * Call this after the claim, and on MySQL after the handler. Pruning cannot delete the row of a locked key, so the
+   * watermark does not gain that key's token meanwhile.
    *
    * @throws StaleDelivery if pruning has merged a higher token of the key into its queue's watermark
    */
@@ -97,17 +99,16 @@ export class Inbox {
       throw new StaleDelivery();
   }
 
-  /** Runs `unmark`, and then `confirm` if the transaction is intact. It takes one round trip where the adapter allows. */
-  async unmarkAndConfirm(db: Session, message: Received, claim: Claim): Promise<TransactionState> {
+  /** Runs `mark`, and on PostgreSQL also `confirm`. It takes one round trip where the adapter allows. */
+  async markBeforeHandler(db: Session, message: Received, claim: Claim): Promise<void> {
     if (!claim.lockedKey || !this.database.joinsStatements) {
-      const state = await unmark(db);
-      if (state === "intact") await this.confirm(db, message, claim);
-      return state;
+      if (db.isPostgres) await this.confirm(db, message, claim);
+      return mark(db);
     }
     const higherTokens = this.#tables.prunedTokensAbove(db, message, claim.lockedKey);
     try {
       // Some ORMs drop the rows of joined statements, so a row raises an error instead: no such setting exists.
-      return await unmarkAndRun(db, sql`SELECT current_setting('a stale delivery of TallyMQ') ${higherTokens}`);
+      await mark(db, sql`SELECT current_setting('a stale delivery of TallyMQ') ${higherTokens}`);
     } catch (error) {
       throw isSettingMissing(error) ? new StaleDelivery() : error;
     }

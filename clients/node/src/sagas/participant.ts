@@ -55,8 +55,9 @@ export class Participant<Tx> implements Applier<Tx> {
     const reason = encodeReason(error);
     // A decline tells the saga that nothing has committed.
     const recorded = isAction && !(error instanceof TransactionEnded) ? await run(reason) : outcome;
+    // After a block, an outage or a stale delivery, a later delivery answers.
+    if (recorded.kind === "blocked") return recorded;
     if ("error" in recorded) {
-      // In these cases a later delivery answers.
       if (recorded.kind === "outage" || recorded.error instanceof StaleDelivery) return recorded;
       await this.#report(message, encodeReply(command, "failed", reason));
     }

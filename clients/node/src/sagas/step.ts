@@ -3,6 +3,7 @@ import { Reject } from "../errors.js";
 import type { Entry, Interceptor } from "../receiving/inbox-applier.js";
 import type { Barrier, Barriers } from "../tables/barriers.js";
 import type { Transactions } from "../tables/database.js";
+import type { RowWait } from "../tables/row-wait.js";
 import type { Session } from "../tables/sql.js";
 import type { SagaCommand } from "../types.js";
 import { type Command, commandForHandler, encodeReply } from "./protocol.js";
@@ -34,16 +35,18 @@ export class Step implements Interceptor {
     if (!database.isPostgres) this.#earlierWatermark = await database.transaction((db) => this.barriers.watermark(db));
   }
 
-  async enter(db: Session): Promise<Entry> {
+  async enter(db: Session, usualWait: RowWait): Promise<Entry> {
     this.#result = "";
     const { barriers, command, declineReason } = this;
     const { step, saga } = command;
+    // A later phase may overtake an action whose machine is lost, without any other sign of that.
+    const wait = saga.phase === "action" ? usualWait : usualWait.wary;
     const target = { state: declineReason ? "declined" : TARGETS[saga.phase], detail: declineReason };
-    if (saga.phase !== "confirmation" && (await barriers.insert(db, step, target))) {
+    if (saga.phase !== "confirmation" && (await barriers.insert(db, step, target, wait))) {
       this.#refuseIfPruned(db.isPostgres ? await barriers.watermark(db) : this.#earlierWatermark);
       return { runsHandler: target.state === "done", leave: () => this.#leaveNew(db, target) };
     }
-    const found = await barriers.lock(db, step);
+    const found = await barriers.lock(db, step, wait);
     if (!found) throw new Reject("This database has no record of the step's action.");
     const runsHandler = saga.phase !== "action" && found.state === "done";
     if (runsHandler) await barriers.setState(db, step, target.state);

@@ -4,7 +4,7 @@ import { check } from "../common/settings.js";
 import { sleep, within } from "../common/time.js";
 import type { Anchor } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
-import { isLockTimeout } from "../tables/failures.js";
+import { isLockTimeout, isReadOnly } from "../tables/failures.js";
 import { type Identity, identify, recordServer } from "../tables/identity.js";
 
 const ACTIVITY = "Recording the database's server";
@@ -19,20 +19,25 @@ const START_TRIES_MAX = 15;
 export class Home {
   readonly #database: Transactions;
   #identity: Identity;
+  /** False until this process has written to a server, which shows that it is a primary. */
+  #hasRecorded: boolean;
   /** The ids of the servers that this process has seen replaced. */
   #former: string[] = [];
   #refreshing: Promise<Identity> | undefined;
 
-  private constructor(database: Transactions, identity: Identity) {
+  private constructor(database: Transactions, identity: Identity, hasRecorded: boolean) {
     this.#database = database;
+    this.#hasRecorded = hasRecorded;
     this.#identity = identity;
   }
 
-  static async open(database: Transactions): Promise<Home> {
+  /** @param mayBeReadOnly - leaves the first heartbeat to `beatUntil` if the server accepts no writes */
+  static async open(database: Transactions, mayBeReadOnly: boolean): Promise<Home> {
     for (let tries = 1; ; tries++) {
       try {
-        return new Home(database, await heartbeat(database));
+        return new Home(database, await heartbeat(database), true);
       } catch (error) {
+        if (mayBeReadOnly && isReadOnly(error)) return new Home(database, await database.transaction(identify), false);
         // Another process may hold the row while it is busy with its own start.
         if (!isLockTimeout(error) || tries === START_TRIES_MAX) throw error;
       }
@@ -57,7 +62,7 @@ export class Home {
   }
 
   async beatUntil(stopped: AbortSignal, problems: Problems): Promise<void> {
-    let pauseMs = HEARTBEAT_MS;
+    let pauseMs = this.#hasRecorded ? HEARTBEAT_MS : 0;
     while (await sleep(pauseMs, stopped)) {
       try {
         await this.#refresh();
@@ -88,7 +93,9 @@ export class Home {
 
   #moveTo(found: Identity): Identity {
     const { name, id } = this.#identity;
-    if (found.name === name && found.id !== id) this.#former = [...this.#former, id].slice(-FORMER_MAX);
+    const isSuccessor = this.#hasRecorded && found.name === name && found.id !== id;
+    if (isSuccessor) this.#former = [...this.#former, id].slice(-FORMER_MAX);
+    this.#hasRecorded = true;
     this.#identity = found;
     return found;
   }

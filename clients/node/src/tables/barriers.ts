@@ -1,4 +1,5 @@
 import { createHash } from "node:crypto";
+import type { RowWait } from "./row-wait.js";
 import { requireVisibleRows } from "./schema.js";
 import { insertUnlessPresent, type Session, sql } from "./sql.js";
 
@@ -16,18 +17,28 @@ export class Barriers {
     private readonly topic: string,
   ) {}
 
-  /** Returns false if the step has a barrier. A concurrent command of the step waits here. */
-  insert(db: Session, step: string, { state, detail }: Barrier): Promise<boolean> {
-    const insert = sql`
-      INSERT INTO tallymq_barrier (step_id, consumer_group, topic, state, detail)
-      VALUES (${step}, ${this.group}, ${this.topic}, ${state}, ${detail || sql`NULL`})`;
-    return insertUnlessPresent(db, insert);
+  /** Returns false if the step has a barrier. A concurrent command of the step waits here, and may throw Blocked. */
+  async insert(db: Session, step: string, { state, detail }: Barrier, wait: RowWait): Promise<boolean> {
+    const into = sql`INSERT INTO tallymq_barrier (step_id, consumer_group, topic, state, detail)`;
+    const values = sql`${step}, ${this.group}, ${this.topic}, ${state}, ${detail || sql`NULL`}`;
+    if (!db.isPostgres) return wait.run(db, (bounded) => insertUnlessPresent(bounded, sql`${into} VALUES (${values})`));
+    // The aggregate has a row even after a conflict, and is computed after the wait.
+    const query = sql`
+      WITH inserted AS (${into} SELECT ${values} WHERE ${wait.bound} IS NOT NULL ON CONFLICT DO NOTHING RETURNING 1)
+      SELECT count(*)::text AS a, ${wait.restore} AS b FROM inserted`;
+    const [count] = await wait.run(db, () => db.row(query));
+    return count === "1";
   }
 
-  async lock(db: Session, step: string): Promise<Barrier | undefined> {
-    const [state, detail = ""] = await db.row(
-      sql`SELECT state, detail FROM tallymq_barrier WHERE step_id = ${step} FOR UPDATE`,
-    );
+  /** @throws Blocked */
+  async lock(db: Session, step: string, wait: RowWait): Promise<Barrier | undefined> {
+    const select = sql`SELECT state, detail FROM tallymq_barrier WHERE step_id = ${step}`;
+    const query = db.isPostgres
+      ? sql`
+        WITH locked AS (${select} AND ${wait.bound} IS NOT NULL FOR UPDATE)
+        SELECT max(state) AS a, max(detail) AS b, ${wait.restore} AS c FROM locked`
+      : sql`${select} FOR UPDATE`;
+    const [state, detail = ""] = await wait.run(db, (bounded) => bounded.row(query));
     if (state) return { state, detail };
     await requireVisibleRows(db, "tallymq_barrier");
     return undefined;

@@ -20,16 +20,19 @@ export class Database<Tx> {
     readonly isPostgres: boolean,
     /** Whether this is PostgreSQL, and the adapter has run two statements in one text. */
     readonly joinsStatements = false,
+    /** Whether the server runs what is inside a comment that begins with `M!`. */
+    readonly isMariaDb = false,
   ) {
-    this.failover = new Failover(adapter.discardsBy);
+    this.failover = new Failover(adapter);
   }
 
   /** Asks the database for its kind. */
   static async open<Tx>(adapter: Adapter<Tx>): Promise<Database<Tx>> {
-    const [version = ""] = await new Database(adapter, false).transaction((db) => db.row(sql`SELECT version() AS a`));
+    const kind = sql`SELECT version() AS a, CONCAT(0 /*M! + 1 */) AS b`;
+    const [version = "", isMariaDb] = await new Database(adapter, false).transaction((db) => db.row(kind));
     const isPostgres = version.startsWith("PostgreSQL");
     check(isPostgres || /^\d/.test(version), `TallyMQ needs PostgreSQL, MySQL or MariaDB, not ${version}.`);
-    const database = new Database(adapter, isPostgres);
+    const database = new Database(adapter, isPostgres, false, isMariaDb === "1");
     if (isPostgres) return new Database(adapter, true, await database.#canJoinStatements());
     // A driver that prepares every statement fails here, and not at the first publish.
     await database.transaction((db) => db.run(sql`SAVEPOINT tallymq_open`));
@@ -73,6 +76,7 @@ export class Database<Tx> {
 
   /** Like `transaction`, but it waits at most a second for a lock, and fails on a replica. */
   async write<T>(work: (db: Session) => Promise<T>): Promise<T> {
+    this.failover.admitWrite();
     const result = await this.transaction(async (db) => {
       if (db.isPostgres) {
         await db.run(sql`SET LOCAL lock_timeout = '1s'`);

@@ -12,6 +12,8 @@ function matcher(codes: RegExp): (error: unknown) => boolean {
 /** A concurrent transaction made this one fail, so running it again may succeed. P2034 is Prisma's own code. */
 export const isConflict = matcher(/^(40001|40P01|1020|1213|P2034)$/);
 export const isLockTimeout = matcher(/^(55P03|1205)$/);
+/** The limit of a lock's wait, or a stricter limit of the whole statement. */
+export const isWaitOver = matcher(/^(55P03|57014|1205|1969|3572)$/);
 export const isDuplicateKey = matcher(/^(23505|1062)$/);
 export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
 /** An earlier error has aborted PostgreSQL's transaction, which is still open. */
@@ -28,6 +30,13 @@ export const isForbidden = matcher(/^(42501|1142|1143)$/);
 export class ReadOnlyServer extends TallyError {
   constructor() {
     super("The server is read-only, but the pool must reach the primary.");
+  }
+}
+
+/** Another session holds one of the client's rows. No handler has run in this transaction. */
+export class Blocked extends Error {
+  constructor() {
+    super("Another database session holds the message's rows in TallyMQ's tables.");
   }
 }
 

@@ -1,6 +1,7 @@
 import type { Received } from "../broker/protocol.js";
 import { transactionKey } from "./anchor.js";
 import { awaitReplicaAtCommit } from "./markers.js";
+import type { RowWait } from "./row-wait.js";
 import { requireVisibleRows } from "./schema.js";
 import { Fragment, insertUnlessPresent, type Session, sql } from "./sql.js";
 
@@ -10,7 +11,7 @@ export type Horizons = Map<number, number>;
 /** A key that the transaction has locked. */
 export interface LockedKey {
   readonly highestToken: bigint;
-  /** The qualified name of tallymq_turn, which stays valid if a handler switches to another schema. */
+  /** The name of tallymq_turn. On MySQL it is qualified, because it is read after a handler that may run USE. */
   readonly table: Fragment;
 }
 
@@ -20,6 +21,14 @@ export interface Claim {
   readonly transactionKey?: string;
   /** Missing unless the topic is ordered by key. */
   readonly lockedKey?: LockedKey;
+}
+
+/** What keeps a lost machine from holding up a claim. */
+export interface Limits {
+  /** For the rows that another session holds. */
+  readonly wait: RowWait;
+  /** For PostgreSQL: the expressions with which this transaction ends if this machine is lost. */
+  readonly keepalives: readonly Fragment[];
 }
 
 const INSERT_INBOX = sql`INSERT INTO tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms)`;
@@ -34,20 +43,29 @@ export class InboxTables {
   /**
    * Inserts a message's rows, and then locks its key. A concurrent delivery waits here. For a duplicate it returns
    * undefined, and leaves the key's row alone.
+   *
+   * @throws Blocked
    */
-  async claim(db: Session, message: Received): Promise<Claim | undefined> {
+  claim(db: Session, message: Received, limits: Limits): Promise<Claim | undefined> {
+    return limits.wait.run(db, (bounded) => this.#claim(bounded, message, limits));
+  }
+
+  async #claim(db: Session, message: Received, { wait, keepalives }: Limits): Promise<Claim | undefined> {
     // The row of a derived id has a negative hash of the key and body in place of the offset.
     const offsets = new Map([[message.inboxId, message.offset]]);
     if (message.outboxId) offsets.set(message.outboxId, message.derivedHash || message.offset);
     // Sorted, so that concurrent claims cannot deadlock.
     const ids = [...offsets.keys()].sort();
     const time = db.number(Math.max(Number(message.visibleTimeMs), Number(message.replayEpoch)));
-    const rows = ids.map((id) => {
+    // PostgreSQL computes the first row before it waits for anything, so that row applies the settings.
+    const settings = db.isPostgres ? sql` + 0 * length(concat(${[wait.bound, ...keepalives]}))` : sql``;
+    const rows = ids.map((id, index) => {
       const place = sql`${db.number(message.queue)}, ${db.number(offsets.get(id) ?? 0)}`;
-      return sql`(${this.group}, ${db.id(id)}, ${this.topic}, ${place}, GREATEST(${time}, ${db.clock}))`;
+      const created = sql`GREATEST(${time}, ${db.clock})${index === 0 ? settings : sql``}`;
+      return sql`(${this.group}, ${db.id(id)}, ${this.topic}, ${place}, ${created})`;
     });
     const claim = await (db.isPostgres
-      ? this.#claimOnPostgres(db, message, rows)
+      ? this.#claimOnPostgres(db, message, rows, wait)
       : this.#claimOnMysql(db, message, rows));
     if (claim) return claim;
     // The row of an earlier copy must not be pruned before this copy's time.
@@ -90,16 +108,17 @@ export class InboxTables {
     return new Map(rows.map(([queue, beforeMs]) => [Number(queue), Number(beforeMs)]));
   }
 
-  async #claimOnPostgres(db: Session, message: Received, rows: Fragment[]): Promise<Claim | undefined> {
+  /** A duplicate returns no row, so the limit stays for the rest of its transaction. */
+  async #claimOnPostgres(db: Session, message: Received, rows: Fragment[], wait: RowWait): Promise<Claim | undefined> {
     const insert = sql`WITH claimed AS (${INSERT_INBOX} VALUES ${rows} ON CONFLICT DO NOTHING RETURNING 1)`;
     // The count needs all inbox rows, so they are locked before the key's row.
     const ifAllAreNew = sql`WHERE (SELECT count(*) FROM claimed) = ${db.number(rows.length)}`;
     if (!message.keyHash) {
-      const [key] = await db.row(sql`${insert} SELECT ${transactionKey(db)} AS a ${ifAllAreNew}`);
+      const [key] = await db.row(sql`${insert} SELECT ${transactionKey(db)} AS a, ${wait.restore} AS b ${ifAllAreNew}`);
       return key ? { transactionKey: key } : undefined;
     }
     const [row] = await db.rows(
-      sql`${insert} ${this.#upsertKey(db, message, ifAllAreNew)} RETURNING ${keyColumns(db)}`,
+      sql`${insert} ${this.#upsertKey(db, message, ifAllAreNew)} RETURNING ${keyColumns(db)}, ${wait.restore} AS d`,
     );
     return row && claimOfKey(db, row);
   }
@@ -143,15 +162,12 @@ export class InboxTables {
 
 /** Returns the columns that `claimOfKey` reads. */
 function keyColumns(db: Session): Fragment {
-  const ownSchema = db.isPostgres
-    ? sql`(SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass('tallymq_turn'))`
-    : sql`DATABASE()`;
-  return sql`${db.text(sql`token`)} AS a, ${ownSchema} AS b, ${transactionKey(db)} AS c`;
+  const schema = db.isPostgres ? sql`''::text` : sql`DATABASE()`;
+  return sql`${db.text(sql`token`)} AS a, ${schema} AS b, ${transactionKey(db)} AS c`;
 }
 
 function claimOfKey(db: Session, [highest = "", schema = "", key = ""]: string[]): Claim {
-  // PostgreSQL has quoted the name already.
-  const quoted = db.isPostgres ? schema : `\`${schema.replaceAll("`", "``")}\``;
-  const table = new Fragment([`${quoted}.tallymq_turn`]);
+  const qualifier = db.isPostgres ? "" : `\`${schema.replaceAll("`", "``")}\`.`;
+  const table = new Fragment([`${qualifier}tallymq_turn`]);
   return { transactionKey: key, lockedKey: { highestToken: BigInt(highest), table } };
 }

@@ -50,7 +50,7 @@ function fragmentOf(part: Part): Fragment {
  * Runs the client's statements in one transaction, on PostgreSQL or else on MySQL or MariaDB.
  *
  * Drivers and ORMs disagree on numbers, so every parameter and every column of a result is text. No statement relies on a
- * count of changed rows, and only `unmarkAndRun` joins two of them.
+ * count of changed rows, and only `mark` joins two of them.
  */
 export class Session {
   readonly #query: (statement: Statement) => Promise<unknown>;
@@ -68,6 +68,15 @@ export class Session {
       strings: Object.assign([...strings], { raw: strings }),
       values: [...values],
     });
+  }
+
+  /** Returns the same transaction, with this text before each statement. The text must have no parameters. */
+  withPrefix(prefix: Fragment): Session {
+    const head = prefix.strings.join("");
+    return new Session(({ text, strings: [first, ...rest], values }) => {
+      const strings = [head + first, ...rest];
+      return this.#query({ text: head + text, strings: Object.assign([...strings], { raw: strings }), values });
+    }, this.isPostgres);
   }
 
   /** Returns each row's columns in order, with NULL as an empty string. The columns need distinct names. */

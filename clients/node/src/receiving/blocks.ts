@@ -1,0 +1,149 @@
+import { setTimeout } from "node:timers/promises";
+import type { Received } from "../broker/protocol.js";
+import type { Problems } from "../common/problems.js";
+import type { Subscription } from "../common/settings.js";
+import { now } from "../common/time.js";
+import { adviceFor, selectBlockers } from "../tables/blockers.js";
+import type { Database } from "../tables/database.js";
+import { LONG_WAIT_MS, RowWait, SHORT_WAIT_MS } from "../tables/row-wait.js";
+
+const MESSAGES_MAX = 10_000;
+/** A message that has not come back this long after its delay has gone to another consumer. */
+const FORGET_AFTER_MS = 30_000;
+const DELAY_MS_MIN = 1_000;
+const DELAY_BY_AGE_MS_MAX = 5_000;
+const DELAY_MS_MAX = 30_000;
+/** The tries of all blocked messages together take at most one part in this many of a worker's time. */
+const WORKER_PARTS = 4;
+const TRY_COST_MS_MAX = 1_000;
+const LOOK_UP_AFTER_MS = 8_000;
+const LOOK_UP_EVERY_MS = 15_000;
+const LOOK_PAUSE_MS = 250;
+const REPORT_AFTER_MS = 10_000;
+const WARN_EVERY_MS = 60_000;
+/** How long after a sign of a lost worker MySQL's waits get the limit. */
+const WARY_MS = 60_000;
+
+/** A message whose latest try was blocked. */
+interface Block {
+  /** When its first blocked try began. */
+  readonly since: number;
+  /** When its latest try ended. */
+  triedAt: number;
+  expiresAt: number;
+  /** The ids of the sessions that its latest look-up has found. */
+  blockers: readonly string[];
+}
+
+/** One try of a message. */
+export interface Try {
+  readonly id: string;
+  readonly beganAt: number;
+  readonly wait: RowWait;
+}
+
+/** The messages of one consumer whose rows another session holds. It paces their tries, and names that session. */
+export class Blocks {
+  /** By the message's id, the oldest first. */
+  readonly #blocks = new Map<string, Block>();
+  #waryUntil: number | undefined;
+  #lookUpAt = 0;
+  #warnAt = 0;
+  #warnedOf: readonly string[] = [];
+
+  constructor(
+    private readonly subscription: Pick<Subscription<unknown>, "topic" | "group">,
+    private readonly database: Pick<Database<unknown>, "isPostgres" | "isMariaDb" | "transaction">,
+    private readonly problems: Problems,
+  ) {
+    problems.addNotice(() => this.#describe());
+  }
+
+  /** Call this outside a handler's transaction. */
+  begin({ id, suspect, attempt }: Received): Try {
+    this.#forgetExpired();
+    const beganAt = now();
+    if (this.#waryUntil === undefined || suspect || attempt > 1) this.#waryUntil = beganAt + WARY_MS;
+    const block = this.#blocks.get(id);
+    // The database shows a blocker only while somebody waits for it, so a look-up needs the long wait.
+    const looksUp = block && beganAt - block.since >= LOOK_UP_AFTER_MS && beganAt >= this.#lookUpAt;
+    if (looksUp) void this.#lookUp(id, block);
+    const limitMs = looksUp || this.#blocks.size === 0 ? LONG_WAIT_MS : SHORT_WAIT_MS;
+    return { id, beganAt, wait: new RowWait(limitMs, this.database.isMariaDb, beganAt < this.#waryUntil) };
+  }
+
+  /** Returns how long the message should stay away. */
+  noteBlocked({ id, beganAt }: Try): number {
+    const triedAt = now();
+    const block = this.#blocks.get(id) ?? { since: beganAt, triedAt, expiresAt: 0, blockers: [] };
+    this.#blocks.set(id, block);
+    if (this.#blocks.size > MESSAGES_MAX) this.#blocks.delete(this.#blocks.keys().next().value as string);
+    const byAge = Math.min((triedAt - block.since) / 2, DELAY_BY_AGE_MS_MAX);
+    const byCost = WORKER_PARTS * this.#blocks.size * Math.min(triedAt - beganAt, TRY_COST_MS_MAX);
+    const delayMs = Math.min(Math.max(DELAY_MS_MIN, byAge, byCost), DELAY_MS_MAX);
+    block.triedAt = triedAt;
+    block.expiresAt = triedAt + delayMs + FORGET_AFTER_MS;
+    this.#waryUntil = triedAt + WARY_MS;
+    if (isLasting(block)) this.#warn();
+    return delayMs;
+  }
+
+  noteUnblocked({ id }: Received): void {
+    this.#blocks.delete(id);
+  }
+
+  /** Asks on another connection while the try waits. Without the grant or a free connection, the blocker is unknown. */
+  async #lookUp(id: string, block: Block): Promise<void> {
+    this.#lookUpAt = now() + LOOK_UP_EVERY_MS;
+    const { database } = this;
+    const { triedAt } = block;
+    const isWaiting = () => this.#blocks.get(id)?.triedAt === triedAt;
+    let blockers: string[] = [];
+    try {
+      for (let looks = 0; looks < LONG_WAIT_MS / LOOK_PAUSE_MS && blockers.length === 0; looks++) {
+        await setTimeout(LOOK_PAUSE_MS, undefined, { ref: false });
+        if (!isWaiting()) break;
+        blockers = await database.transaction((db) => selectBlockers(db, database.isMariaDb));
+      }
+    } catch {
+      // The advice then says how an administrator finds it.
+    }
+    block.blockers = blockers;
+  }
+
+  #warn(): void {
+    const blockers = this.#blockers();
+    if (now() < this.#warnAt && blockers.every((id) => this.#warnedOf.includes(id))) return;
+    this.#warnAt = now() + WARN_EVERY_MS;
+    this.#warnedOf = blockers;
+    const text = this.#describe();
+    if (text) this.problems.log("warn", text);
+  }
+
+  #describe(): string | undefined {
+    this.#forgetExpired();
+    const blocks = [...this.#blocks.values()];
+    if (!blocks.some(isLasting)) return undefined;
+    const { topic, group } = this.subscription;
+    const count = blocks.length === 1 ? "1 blocked message" : `${blocks.length} blocked messages`;
+    const oldestS = Math.round((now() - Math.min(...blocks.map(({ since }) => since))) / 1_000);
+    return (
+      `The consumer of ${topic}, group ${group}, has ${count}, the oldest for ${oldestS} s. Another database session ` +
+      "holds their rows in TallyMQ's tables: a slow handler, or one whose machine is gone. They wait without using " +
+      `attempts. ${adviceFor(this.#blockers(), this.database.isPostgres)}`
+    );
+  }
+
+  #blockers(): string[] {
+    return [...new Set([...this.#blocks.values()].flatMap(({ blockers }) => blockers))];
+  }
+
+  #forgetExpired(): void {
+    const time = now();
+    for (const [id, { expiresAt }] of this.#blocks) if (expiresAt <= time) this.#blocks.delete(id);
+  }
+}
+
+function isLasting({ since, triedAt }: Block): boolean {
+  return triedAt - since >= REPORT_AFTER_MS;
+}

@@ -1,0 +1,38 @@
+import { describe, type Problems } from "../common/problems.js";
+import type { Settings } from "../common/settings.js";
+import { Fragment } from "./sql.js";
+
+/** With these, PostgreSQL ends a session 30 s after its machine has fallen silent. A slow handler's machine answers. */
+const KEEPALIVES = { tcp_keepalives_idle: 15, tcp_keepalives_interval: 5, tcp_keepalives_count: 3 };
+const REFUSED = "The database refuses TCP keepalive settings, so it may keep the locks of a lost worker for hours";
+
+/** The settings with which PostgreSQL notices that the machine of a handler's transaction is gone. */
+export class Keepalives {
+  /** Expressions that apply them to the current transaction. Empty once the server has refused them. */
+  expressions: readonly Fragment[];
+
+  constructor(
+    { databaseKeepalive, databaseTcpTimeoutMs }: Pick<Settings, "databaseKeepalive" | "databaseTcpTimeoutMs">,
+    private readonly problems: Problems,
+  ) {
+    const limits = Object.entries(databaseKeepalive ? KEEPALIVES : {});
+    if (databaseTcpTimeoutMs) limits.push(["tcp_user_timeout", databaseTcpTimeoutMs]);
+    this.expressions = limits.map(([name, limit]) => atMost(name, limit));
+  }
+
+  /** Takes the error of a statement with the expressions, and drops them if they are its cause. */
+  noteFailure(error: unknown): void {
+    // Knex puts the statement, which names the settings too, before the server's message.
+    const message = describe(error).split(" - ").at(-1) as string;
+    if (this.expressions.length === 0 || !message.includes("tcp_")) return;
+    this.expressions = [];
+    this.problems.log("warn", `${REFUSED}: ${message}`);
+  }
+}
+
+/** A stricter value of the server stays. 0 stands for the kernel's default. */
+function atMost(name: string, limit: number): Fragment {
+  const current = `current_setting('${name}')`;
+  const value = `CASE WHEN CAST(${current} AS integer) BETWEEN 1 AND ${limit} THEN ${current} ELSE '${limit}' END`;
+  return new Fragment([`set_config('${name}', ${value}, true)`]);
+}
