@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from tests.conformance.production.secure import Account, secured
 from tests.conformance.production.steps import TIMEOUT_MS, expect_committed
-from tests.conformance.rig import Rig, expect, scenario
+from tests.conformance.rig import Rig, scenario
 from tests.service.core.identity.support import Issuer
 
 EXPIRED = "has expired"
@@ -29,7 +29,8 @@ def expect_rejections(rig: Rig, cause: str, mend: Callable[[], object]) -> None:
     sender = rig.transfer("rejected")
     for error in (sender.error(), send("rejected"), rig.transfer("rejected").error()):
         assert re.search(cause, error, re.IGNORECASE), f"the error does not match {cause!r}: {error}"
-    expect("the outcome of a rejected transaction", sender.outcome(), "failed")
+    # Where the application owns the transaction, its program reports "unknown".
+    assert sender.outcome() != "committed", "a rejected transaction was reported as committed"
     assert "rejected" not in rig.database.effects(), "a rejected transaction has committed"
     mend()
     rig.wait_for("a commit", lambda: rig.transfer("after").outcome() == "committed")
