@@ -198,6 +198,30 @@ def test_a_group_is_watched_paused_limited_reset_and_deleted(console, api):
 
 
 @pytest.mark.soak
+def test_a_group_loses_an_override_and_leaves_a_topic(console, api):
+    api.call("PUT /topics/clicks", queue_count=2)
+    api.call("PATCH /groups/shop", create=True, topic="clicks", settings={"attempts_max": 3})
+    api.send("clicks", {"body": "x"}, {"body": "y"})
+    console.open("/console/group?name=shop")
+    console.shows("Overrides")
+    console.check("group-overrides")
+    console.click("Remove")
+    console.click("Remove override")
+    console.shows("The override of shop on clicks is removed")
+    assert api.call("GET /groups/shop")["group"]["topic_settings"] == []
+
+    console.click("Leave")
+    console.shows("2 unread messages and 0 dead letters")
+    console.check("group-leave")
+    console.fill(confirm="shop")
+    console.click("Leave topic")
+    console.fails(400, "Nothing was changed")
+    console.fill(confirm="clicks")
+    console.click("Leave topic")
+    console.shows("The group has left clicks", "It reads no topic yet")
+
+
+@pytest.mark.soak
 def test_overtaken_dead_letters_are_marked_and_can_be_left_out(console, api):
     api.call("PUT /topics/states", queue_count=1)
     api.call("PUT /groups/copier")

@@ -5,19 +5,34 @@ import asyncio
 import pytest
 
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.messaging_pb2 import PublishRequest
+from tallymq.raftlog.errors import DiskFull
+from tallymq.raftlog.node.shard import Accepts, is_admitted
 from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.admin.groups import departures
 from tallymq.service.core.consume import consumers
 from tallymq.service.core.messaging import Messaging
 from tallymq.service.core.queries.topic_groups import groups_of
 from tallymq.service.core.upgrade import require_version
-from tallymq.txn.model.commands import BeginReset, CommitOffset, LeaveTopic, RaiseVersion
+from tallymq.txn.model.commands import (
+    BeginReset,
+    CommitOffset,
+    CountUsage,
+    Lease,
+    LeasedRange,
+    LeaveTopic,
+    NegativeAcknowledge,
+    RaiseVersion,
+)
 from tallymq.txn.model.types import MACHINE_VERSION_18, MACHINE_VERSION_19, QueueTarget, Reset
-from tallymq.txn.queries import lookup, resets
+from tallymq.txn.queries import lookup, quotas, resets
+from tests.support.instant_host import InstantShard
+from tests.support.operations import admin_of
+from tests.support.reference_counts import wrong_usage
 from tests.support.service.bootstrapped import MEMBERS, settle
 from tests.support.service.consuming import GROUP, LONG_MS, TOPIC, Subscriber, fetch, fetch_as_group, publish
 from tests.support.service.membership import refused
-from tests.support.service.running import SECONDS, running
+from tests.support.service.running import SECONDS, batch, bodies, running
 from tests.support.waiting import until
 
 QUEUES = 4
@@ -129,6 +144,36 @@ async def test_a_consumer_by_offsets_counts(instant, route):
     topic_id = instant.node.parts.cluster.topic(TOPIC).topic_id
     await instant.host.shards[route.queue_shards[0]].propose(CommitOffset(GROUP, TOPIC, topic_id, 0, 0))
     assert await refused(leave(instant)) == "GROUP_IN_USE"
+
+
+async def test_it_works_on_a_full_disk(instant, route, monkeypatch):
+    propose = InstantShard.propose
+
+    def propose_on_full_disk(shard, command, bodies=()):
+        if not is_admitted(command, Accepts.FREEING):
+            raise DiskFull("no space")
+        return propose(shard, command, bodies)
+
+    monkeypatch.setattr(InstantShard, "propose", propose_on_full_disk)
+    await leave(instant)
+    assert queues_with_positions(instant, route) == []
+
+
+async def test_a_tenant_at_its_quota_leaves_and_its_usage_stays_right(instant):
+    tenants = admin_of(instant.node.parts.broker).tenants
+    await tenants.create_tenant(SYSTEM, "acme", {})
+    shard = instant.host.shards[(await instant.create_topic("acme/t", 1)).queue_shards[0]]
+    await shard.propose(CountUsage(1_000))
+    await instant.messaging.Publish(PublishRequest(batches=[batch("acme/t", bodies("a"), 0, 1)]), timeout=SECONDS)
+    await hold(instant, "acme/t", "acme/g")
+    (span,) = (await shard.propose(Lease("acme/g", "acme/t", 0, 1, 1, 1_000, LONG_MS, False))).spans
+    await shard.propose(NegativeAcknowledge("acme/g", (LeasedRange("acme/t", 0, span.lease, 0, 1),), 0, "no", True))
+    await tenants.update_tenant(SYSTEM, "acme", {"stored_bytes": 1, "groups": 1})
+
+    assert (await leave(instant, "acme/t", "acme/g")).dead_letters == 1
+
+    assert quotas.is_counted(shard.view)
+    assert not wrong_usage(shard.view)
 
 
 async def test_nothing_changes_while_a_shard_cannot_be_counted(instant, route):

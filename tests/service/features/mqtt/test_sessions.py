@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import time
+from functools import partial
 from types import SimpleNamespace
 
 import aiohttp
@@ -11,6 +12,8 @@ import pytest
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.refusals import Error
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
+from tallymq.service.core.admin.groups import departures
+from tallymq.service.core.consume import consumers
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.simple.model import Message
 from tallymq.service.features.mqtt import hub, keeper, leftovers, outbox, publisher
@@ -461,3 +464,21 @@ async def test_a_page_of_another_site_needs_a_credential(world):
             async with http.ws_connect(url, protocols=["mqtt"], origin="https://app.example") as socket:
                 await socket.send_bytes(connect_packet(key=given))
                 assert (await socket.receive_bytes(timeout=SECONDS))[3] == reason
+
+
+async def test_a_shared_group_leaves_its_topic_once_it_has_no_member_and_then_returns_at_the_end(world, monkeypatch):
+    monkeypatch.setattr(departures, "CLOSING_S", 0)
+    leave = partial(world.admin.groups.leave_topic, SYSTEM, shared_group(Principal(), "g", "t/a"), "t")
+    member = await world.subscriber("$share/g/t/a")
+    await until(lambda: world.node.parts.data.consumers.is_reading(shared_group(Principal(), "g", "t/a"), "t"))
+    with pytest.raises(Refused, match="GROUP_IN_USE"):
+        await leave()
+    await member.leave()
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
+    monkeypatch.setattr(departures, "CLOSING_S", SECONDS)
+    await leave()
+
+    await world.send("t/a", b"missed")
+    member = await world.subscriber("$share/g/t/a")
+    await world.send("t/a", b"new")
+    assert await member.payloads(1) == [b"new"]

@@ -10,6 +10,8 @@ from structlog.testing import capture_logs
 
 from tallymq.service.config.settings import SettingsError
 from tallymq.service.core.access.authorizer import SYSTEM, Principal
+from tallymq.service.core.admin.groups import departures
+from tallymq.service.core.consume import consumers
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.identity.secrets import Secrets
 from tallymq.service.core.simple.model import Message
@@ -24,6 +26,7 @@ from tests.service.gateway.linked import as_peer, linked, unstarted
 from tests.support.operations import admin_of
 from tests.support.receiver import OTHER_SECRET, SECRET, Receiver
 from tests.support.service.access import flushed
+from tests.support.service.running import SECONDS
 from tests.support.waiting import until
 
 ANN = Principal("ann")
@@ -231,3 +234,18 @@ async def test_a_gateway_without_a_certificate_gets_no_secrets(hooks, receiver):
     async with linked(hooks.node.node.address) as through:
         with pytest.raises(Refused, match="heartbeat"):
             await admin_of(through.gateway.core.forwarding).webhooks.assigner.heartbeat("a", (), {})
+
+
+async def test_a_group_leaves_its_topic_only_once_its_webhook_is_deleted(hooks, monkeypatch):
+    monkeypatch.setattr(departures, "CLOSING_S", 0)
+    await hooks.create()
+    await hooks.publish(1)
+    await hooks.until_settled()
+    with pytest.raises(Refused, match="GROUP_IN_USE"):
+        await hooks.admin.groups.leave_topic(SYSTEM, "billing", "orders")
+
+    await hooks.admin.webhooks.delete_webhook(SYSTEM, "billing")
+    monkeypatch.setattr(consumers, "POLLER_LIVE_S", 0)
+    monkeypatch.setattr(departures, "CLOSING_S", SECONDS)
+    await hooks.admin.groups.leave_topic(SYSTEM, "billing", "orders")
+    assert (await hooks.admin.groups.get_group(SYSTEM, "billing")).queues == []

@@ -109,6 +109,16 @@ async def test_a_group_is_paused_and_reset_and_its_inbox_key_changes(http: Http)
     assert ([each["id"] for each in found["messages"]], found["end_offset"]) == ([old["id"]], 1)
 
 
+async def test_a_group_leaves_a_topic_unless_it_polls_it(http: Http) -> None:
+    await http.ok("PATCH /v1/groups/idle", json={"create": True, "topic": "orders"})
+    await http.ok("POST /v1/topics/orders/messages", data=b"x")
+    await http.ok("POST /v1/topics/orders/groups/busy/receive?wait_ms=30000")
+    assert (await http.send("POST /v1/topics/orders/groups/busy/leave")).problem == (409, "GROUP_IN_USE")
+    assert (await http.ok("POST /v1/topics/orders/groups/idle/leave", json={"dry_run": True}))["unread"] == 1
+    assert (await http.ok("POST /v1/topics/orders/groups/idle/leave"))["was_member"]
+    assert (await http.ok("GET /v1/groups/idle"))["group"]["queues"] == []
+
+
 async def test_a_priority_topic_delivers_urgent_messages_first(http: Http) -> None:
     await http.ok("PUT /v1/topics/jobs", json={"settings": {"priority": True}})
     await http.ok("POST /v1/topics/jobs/messages", data=b"low")
