@@ -444,6 +444,8 @@ class AsyncTally(Registry):
     async def close(self) -> None:
         """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.
 
+        If the database or the broker gives no answer, the last outcomes and the cleanup take a few seconds more.
+
         Example:
             try:
                 await tally.publish("greetings", "hello")

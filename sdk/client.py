@@ -505,6 +505,8 @@ class Tally(Registry):
     def close(self) -> None:
         """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.
 
+        If the database or the broker gives no answer, the last outcomes and the cleanup take a few seconds more.
+
         Example:
             try:
                 tally.publish("greetings", "hello")

@@ -29,6 +29,21 @@ async def end_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
         await asyncio.gather(*ended, return_exceptions=True)
 
 
+async def finish_within(timeout_s: float, work: Iterable[Coroutine[Any, Any, object]]) -> None:
+    """Run cleanups concurrently, and ignore their errors. Cancel those that take too long, and do not wait for them.
+
+    A driver may wait for its server to confirm a cancellation, so `asyncio.timeout` is no limit if that is silent.
+    """
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        if tasks:
+            await asyncio.wait(tasks, timeout=max(timeout_s, 0))
+    finally:
+        for task in tasks:
+            task.cancel()
+            task.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+
 async def stop_tasks(tasks: Collection[asyncio.Task[Any]]) -> None:
     """Cancel tasks that make calls, again and again until they have ended.
 

@@ -13,7 +13,7 @@ from itertools import chain
 from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait
 from tallymq._base.settings import SETTLE_S_MIN
-from tallymq._base.tasks import end_tasks
+from tallymq._base.tasks import end_tasks, finish_within
 from tallymq._consume.blocked import BlockedMessages
 from tallymq._consume.broadcast import BroadcastBuffer
 from tallymq._consume.buffer import Buffer
@@ -349,9 +349,9 @@ class Consumer:
         await self._buffer.stop()
         finished = await self._wait_for_handlers(deadline, timeout_s)
         await asyncio.gather(end_tasks(self._tasks), self._blocked.close())
-        await self._buffer.close(max(deadline - loop.time(), SETTLE_S_MIN))
-        for worker in self._workers:
-            await worker.close(wait=finished)
+        # A worker's thread may hang in the database although it has no message, as when it tries to connect.
+        workers = finish_within(SETTLE_S_MIN, (worker.close(wait=finished) for worker in self._workers))
+        await asyncio.gather(self._buffer.close(max(deadline - loop.time(), SETTLE_S_MIN)), workers)
 
     async def _wait_for_handlers(self, deadline: float, timeout_s: float) -> bool:
         """Wait for the handlers; False if some did not finish in time."""

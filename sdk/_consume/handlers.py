@@ -601,7 +601,8 @@ class Worker:
         if self._thread is not None:
             closed = self._end_thread(self._thread)
             if wait:
-                await asyncio.wrap_future(closed)
+                # A caller that stops waiting must not cancel the thread's job, which closes the connection.
+                await asyncio.shield(asyncio.wrap_future(closed))
             return
         if self._task is not None:
             idle = self._end_task()

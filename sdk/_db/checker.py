@@ -212,15 +212,7 @@ class Checker:
     async def run(self, make: Make[Result]) -> Result:
         """Run steps on a fresh connection or the kept one. A blocking driver runs in a thread."""
         if not self._keeps:
-            with tracing.suppressed():
-                working = asyncio.create_task(self._run_fresh(make))
-            try:
-                return await asyncio.shield(working)
-            except asyncio.CancelledError:
-                # Do not wait for the task: it ends only once the server confirms the cancellation, and that may hang.
-                working.cancel()
-                self._track_abandoned(working)
-                raise
+            return await self._in_own_task(self._run_fresh(make))
         async with self._lock:
             try:
                 with tracing.suppressed():
@@ -228,6 +220,17 @@ class Checker:
             except asyncio.CancelledError:
                 self._abandon_kept()
                 raise
+
+    async def _in_own_task(self, work: Coroutine[Any, Any, Result]) -> Result:
+        with tracing.suppressed():
+            working = asyncio.create_task(work)
+        try:
+            return await asyncio.shield(working)
+        except asyncio.CancelledError:
+            # Do not wait for the task: it ends only once the server confirms the cancellation, and that may hang.
+            working.cancel()
+            self._track_abandoned(working)
+            raise
 
     async def close(self) -> None:
         """Close the kept connection, wait for abandoned ones, and stop the thread."""
@@ -299,7 +302,7 @@ class Checker:
         adapter = adapter_of(connection)
         steps_of = make(adapter.dialect)
         if adapter.is_async:
-            return await flows.run_async(execute(adapter, connection, steps_of))
+            return await self._in_own_task(flows.run_async(execute(adapter, connection, steps_of)))
         return await asyncio.get_running_loop().run_in_executor(
             self._kept.executor, tracing.suppressed()(drive), adapter, connection, steps_of
         )
@@ -314,7 +317,8 @@ class Checker:
         if done:
             result: Result = value
             return result
-        return await self._run_async(make, value)
+        working = self._run_async(self._kept, make, value)
+        return await (self._in_own_task(working) if self._keeps else working)
 
     @tracing.suppressed()
     def _run_blocking(self, kept: _Kept, make: Make[Any]) -> tuple[bool, Any]:
@@ -341,7 +345,7 @@ class Checker:
             if connection is not None:
                 self._source.give_back(adapter, connection)
 
-    async def _run_async(self, make: Make[Result], connection: Any) -> Result:  # noqa: ANN401 - or an awaitable of one
+    async def _run_async(self, kept: _Kept, make: Make[Result], connection: Any) -> Result:  # noqa: ANN401 - or an awaitable of one
         if inspect.isawaitable(connection):
             connection = await connection
         adapter = adapter_of(connection)
@@ -353,17 +357,14 @@ class Checker:
                 await flows.run_async(execute(adapter, connection, self._source.set_up()))
             result = await flows.run_async(execute(adapter, connection, make(adapter.dialect)))
         except BaseException as error:
-            if self._keeps and isinstance(error, asyncio.CancelledError):
-                self._kept.connection = connection
-                raise
             # A pool may reject a connection whose work was cancelled. Raise the original error, because a task that
             # loses its cancellation never ends.
             with contextlib.suppress(Exception):
                 await flows.run_async(self._invalidate_if_replica(adapter, connection, error))
                 await self._give_back(connection)
             raise
-        if self._keeps:
-            self._kept.connection = connection
+        if self._keeps and kept is self._kept:
+            kept.connection = connection
         else:
             await self._give_back(connection)
         return result

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
@@ -17,7 +16,7 @@ from tallymq._base.failure_streak import FailureStreak
 from tallymq._base.mailbox import Mailbox
 from tallymq._base.records import Outgoing, with_outbox_header
 from tallymq._base.settings import SETTLE_S_MIN, Settings
-from tallymq._base.tasks import complete_all, stop_tasks
+from tallymq._base.tasks import complete_all, finish_within, stop_tasks
 from tallymq._base.threads import DaemonThreads
 from tallymq._consume.consumer import Consumer
 from tallymq._consume.handlers import ConsumerSpec, Worker
@@ -67,6 +66,8 @@ from tallymq.types import Health
 Result = TypeVar("Result")
 
 THREADS = 4
+LATE_STEP_S = 0.5
+"""The time for each further step of a shutdown that has used up its timeout, and SETTLE_S_MIN too."""
 
 
 class Registrations(Protocol):
@@ -476,6 +477,14 @@ class Runtime:
     async def _close(self) -> None:
         timeout_s = self._registry.settings.shutdown_timeout_s
         deadline = self.engine.loop.time() + timeout_s
+
+        def settle_s() -> float:
+            """Return the time for a step. A healthy server needs little, and a silent one would use all, each time."""
+            return min(max(deadline + SETTLE_S_MIN - self.engine.loop.time(), LATE_STEP_S), SETTLE_S_MIN)
+
+        def settle_time() -> float:
+            return max(deadline, self.engine.loop.time() + settle_s())
+
         await self._background_start.close()
         if self._broker_watch is not None:
             await stop_tasks([self._broker_watch])
@@ -483,21 +492,18 @@ class Runtime:
             puller.stop_soon()
         await asyncio.gather(self._upkeep.close(), *(consumer.close(timeout_s) for consumer in self._started.values()))
         await asyncio.gather(*(puller.close() for puller in self._pullers))
-        deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
         if self._shipper is not None:
-            await self._shipper.close(deadline)
-            deadline = max(deadline, self.engine.loop.time() + SETTLE_S_MIN)
+            await self._shipper.close(settle_time())
         await self._topics.close()
-        await self.engine.drain(deadline)
-        await self._cleaner.close(deadline)
+        settled_time = settle_time()
+        await self.engine.drain(settled_time)
+        await self._cleaner.close(settled_time)
         if self._sessions is not None:
             await self._sessions.close()
         if self._home is not None:
             await self._home.close()
         checkers = [each for each in (self._reader, self._checker) if each is not None]
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_S_MIN):
-                await asyncio.gather(*(each.close() for each in checkers))
+        await finish_within(settle_s(), (each.close() for each in checkers))
         await self.engine.close()
         await self.cluster.close()
         if self._health_server is not None:
