@@ -268,12 +268,12 @@ def test_what_waits_for_the_database_is_released_when_the_client_closes(
 
 @pytest.mark.needs_postgres
 def test_a_message_whose_transaction_cannot_begin_blocks_no_other(postgres: Postgres) -> None:
-    """A paused consumer holds this message's inbox row. The database is available for all other messages."""
+    """The database refuses this message's inbox row, and is available for all other messages."""
     own = adapters.postgres_bank(postgres)
     own.prepare()
     handled: list[str] = []
-    with Broker() as place, psycopg.connect(postgres.url) as paused:
-        tally = Tally(place.url, inbox=lambda: psycopg.connect(postgres.url, options="-c lock_timeout=50"))
+    with Broker() as place:
+        tally = Tally(place.url, inbox=postgres.url)
 
         @tally.consumer("transfers", group="bank-b", retry=ONCE, concurrency=1)
         def credit(message: Message, db: psycopg.Connection) -> None:
@@ -281,12 +281,8 @@ def test_a_message_whose_transaction_cannot_begin_blocks_no_other(postgres: Post
 
         with tally:
             claimed = tally.publish("transfers", "claimed", key="it").id
-            values = ("bank-b", claimed, "transfers", 0, 0, 0)
-            paused.execute(
-                "INSERT INTO tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms) "
-                "VALUES (%s, %s, %s, %s, %s, %s)",
-                values,
-            )
+            with own.connect() as db:
+                db.execute(f"ALTER TABLE tallymq_inbox ADD CHECK (message_id <> '{claimed}')")
             tally.publish("transfers", "behind it", key="it")
             tally.start()
             place.wait_until_idle(WAIT_S)

@@ -1,5 +1,6 @@
 """Key locks fence a paused consumer after others have moved on with its key, on a real node and in memory."""
 
+import random
 import signal
 import sqlite3
 import subprocess
@@ -7,6 +8,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,16 +16,19 @@ import pytest
 
 from tallymq import ConfigurationError, Message, Reject, Retry, Tally
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._inbox import key_locks as worker_locks
 from tallymq._inbox.sql import key_locks
 from tallymq.databases.schema import statements
 from tallymq.memory import Broker
 from tests.support.nodes import Cluster
+from tests.support.sdk.adapters import delivered
 from tests.support.sdk.banks import Bank, ask, balance
 from tests.support.servers import MariaDb
 from tests.support.waiting import suspend, wait_for
 
 PAUSED = Path(__file__).parents[1] / "paused_program.py"
 TOPIC = "balances"
+DAY_MS = 86_400_000
 
 
 @pytest.fixture
@@ -222,3 +227,33 @@ def test_many_keys_together_wait_for_no_other_key() -> None:
         assert take(other, 2, *range(30)) == []
         # Each key's stored token is still checked.
         assert take(other, 1, *range(30)) == [key_locks.FencingToken(0, key, 1) for key in range(30)]
+
+
+@pytest.mark.parametrize("batch", [10, 1_000])
+def test_the_table_levels_off_over_months_of_new_keys(path: Path, monkeypatch: pytest.MonkeyPatch, batch: int) -> None:
+    per_day = 100
+    monkeypatch.setattr(key_locks, "PAGE", 20)
+    monkeypatch.setattr(worker_locks, "OWED_PAGES_MAX", 100)
+    locks = worker_locks.KeyLocks("bank-b", TOPIC)
+    seeded = random.Random(1)
+    with closing(sqlite3.connect(path)) as db:
+        for first in range(0, 90 * per_day, batch):
+            for module in (key_locks, worker_locks):
+                monkeypatch.setattr(module, "now_ms", partial(int, first * DAY_MS / per_day))
+            messages = [delivered(1, token=first + 1, key=seeded.getrandbits(64)) for _ in range(batch)]
+            drive(adapter_of(db), db, locks.take("sqlite", messages))
+            while locks.begin_cleaning():
+                drive(adapter_of(db), db, locks.clean("sqlite"))
+        (rows,) = db.execute("SELECT count(*) FROM tallymq_turn").fetchone()
+    assert rows <= 9 * per_day + batch
+
+
+def test_young_rows_are_scanned_only_once_for_each_new_row(path: Path) -> None:
+    locks = worker_locks.KeyLocks("bank-b", TOPIC)
+    scans = 0
+    with closing(sqlite3.connect(path)) as db:
+        drive(adapter_of(db), db, locks.take("sqlite", [delivered(1, 1, key) for key in range(4 * key_locks.PAGE)]))
+        while locks.begin_cleaning():
+            drive(adapter_of(db), db, locks.clean("sqlite"))
+            scans += 1
+    assert scans == 4

@@ -1,5 +1,6 @@
 """A connection that answers "read-only" is not used again, and its message keeps its attempt."""
 
+import asyncio
 import contextlib
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,9 +10,12 @@ import pytest
 from django.db import connections
 
 from tallymq import Retry, Tally
+from tallymq._consume import inbox_outage
+from tallymq._consume.handlers import ConsumerSpec
 from tallymq._db.checker import Checker
 from tallymq._db.reach import Demoted, require_primary
 from tallymq._db.sources import source_of
+from tallymq._inbox.inbox import ReadOnlyConnection
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running, only, publish
 from tests.support.sdk.adapters import ADD, done, new_sessions_read_only, postgres_bank
@@ -171,3 +175,33 @@ async def test_a_mysql_server_that_turns_read_only_during_a_call_costs_no_attemp
         await publish(kit, tally, 1)
         await until(lambda: len(attempts) == 2)
     assert attempts == ([1, 1] if is_own_server else [1, 2])
+
+
+async def test_workers_take_turns_to_probe_a_server_that_stays_read_only_and_all_return_together(monkeypatch):
+    pauses = []
+    is_writable = asyncio.Event()
+
+    async def pause(wake, timeout_s):
+        """Let the pauses of the first probes pass at once. Record each worker's first long one, and wait in it."""
+        if len(probes) < inbox_outage.DRAINING_PROBES_MAX:
+            return await asyncio.sleep(0, result=False)
+        pauses.append(timeout_s)
+        await (is_writable if len(pauses) == 1 else wake).wait()
+        return wake.is_set()
+
+    class ReadOnlyWorker:
+        async def probe_claim(self, _template):
+            probes.append(self)
+            return None if is_writable.is_set() else ReadOnlyConnection()
+
+    probes = []
+    monkeypatch.setattr(inbox_outage, "_is_set_within", pause)
+    monkeypatch.setattr(inbox_outage, "monotonic", lambda: 100.0)
+    outage = inbox_outage.InboxOutage(ConsumerSpec("transfers", "bank", print, None, 8, None, 30_000, False, None))
+    workers = [ReadOnlyWorker() for _ in range(8)]
+    outage._waiting.update(workers)
+    reconnecting = asyncio.gather(*(outage.reconnect(worker, None) for worker in workers))
+    await until(lambda: len(pauses) == len(workers))
+    assert pauses == [1, 2, 3, 4, 5, 6, 7, 8]
+    is_writable.set()
+    await asyncio.wait_for(reconnecting, WAIT_S)
