@@ -100,7 +100,9 @@ class _Client:
             call = getattr(self._stub, method).future(request, timeout=CALL_S)
             call.add_done_callback(lambda _, ended=ended: loop.is_closed() or loop.call_soon_threadsafe(ended.set))
             await ended.wait()
-            if call.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
+            # A transaction is fenced if its coordinator's shard was out of reach for long. That error is retryable.
+            is_fenced = " FENCED: " in (call.details() or "")
+            if not is_fenced and call.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED):
                 return call.result()
             self._stub = next(self._stubs)
             await asyncio.sleep(PAUSE_S)
