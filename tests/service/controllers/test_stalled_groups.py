@@ -97,3 +97,11 @@ async def test_a_group_that_was_created_for_a_topic_is_idle_and_others_are_unpro
             messaging.FetchRequest(consumer_group=group, topic="transfers", consumer=1, records_max=1)
         )
     assert not (await report(instant)).unprotected_groups
+
+
+async def test_a_group_is_not_unprotected_on_a_topic_that_it_has_left(instant):
+    for topic in ("transfers", "clicks"):
+        await instant.create_topic(topic, queue_count=1)
+        await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="shop", topic=topic, create=True))
+    await instant.admin.LeaveTopic(admin.LeaveTopicRequest(group="shop", topic="clicks"))
+    assert not (await report(instant)).unprotected_groups

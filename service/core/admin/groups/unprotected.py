@@ -9,6 +9,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.queries.replica_queries import group_pages
 from tallymq.txn.consumption.provisional import held_topics
 from tallymq.txn.model.answers import GroupInfo
+from tallymq.txn.model.types import GroupOptions
 
 
 @dataclass(frozen=True, order=True)
@@ -44,7 +45,9 @@ class UnprotectedScan:
 
     def _expected_topics(self, info: GroupInfo) -> set[str]:
         """Return the topics on which only a position protects a group. The empty name stands for any topic."""
-        named = {policy.topic for policy in info.policies} | {each.topic for each in info.options if each.topic}
+        # The record that a group has left a topic is no setting for it.
+        settings = [each for each in info.options if each != GroupOptions(each.topic, left_ms=each.left_ms)]
+        named = {policy.topic for policy in info.policies} | {each.topic for each in settings if each.topic}
         if not named:
             return {""}
         return {topic for topic in named.difference(held_topics(info.options)) if self._cluster.find_topic(topic)}
