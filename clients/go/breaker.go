@@ -75,7 +75,7 @@ func (b *circuitBreaker) run(ctx context.Context, publish func(context.Context) 
 func (b *circuitBreaker) notePoll(began time.Time, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if hasAnswered := err == nil || statusError(err).Code != ""; hasAnswered {
+	if hasAnswered := err == nil || statusError(err).Code != "" || isRejection(err); hasAnswered {
 		b.silentSince = time.Time{}
 		b.isUnreachable = false
 		return

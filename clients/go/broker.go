@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/singleflight"
-	"google.golang.org/grpc"
 
 	pb "tallymq.example/tallymq/tallymqv1"
 )
@@ -78,6 +77,8 @@ type broker struct {
 	// spreadMs is from the latest route.
 	spreadMs  atomic.Uint32
 	busyUntil atomic.Int64 // as the time since started
+	// unansweredBytes is the size of the frames in flight.
+	unansweredBytes atomic.Int64
 
 	// The broker's time is clockMs plus the time since started, whatever the local wall clock says.
 	started      time.Time
@@ -88,7 +89,7 @@ type broker struct {
 	lookups singleflight.Group
 
 	mu      sync.Mutex
-	conns   map[string]*grpc.ClientConn
+	conns   map[string]*connection
 	nodes   map[string]*node // by name
 	shards  map[uint32]*pb.RouteShard
 	epoch   int64
@@ -97,13 +98,14 @@ type broker struct {
 	route   *pb.RouteReply // what the entry answered
 	watch   watch
 	trouble trouble
+	search  search
 	// leaderlessSince is zero while the latest route names a leader of any shard.
 	leaderlessSince time.Time
 }
 
 func newBroker(client *Client) *broker {
 	b := &broker{
-		client: client, wake: make(chan struct{}, 1), started: time.Now(), conns: map[string]*grpc.ClientConn{},
+		client: client, wake: make(chan struct{}, 1), started: time.Now(), conns: map[string]*connection{},
 		nodes: map[string]*node{}, shards: map[uint32]*pb.RouteShard{},
 		polled: make(chan struct{}),
 		// A random first entry spreads the clients over the nodes.
@@ -154,6 +156,7 @@ func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteR
 			go func() {
 				reply := &pb.RouteReply{}
 				began := time.Now()
+				defer time.AfterFunc(slowHedgeAfter, func() { b.doubt(address) }).Stop()
 				err := b.call(ctx, target{address: address}, pb.Messaging_Route_FullMethodName,
 					&pb.RouteRequest{Topics: topics}, reply)
 				answers <- answer{reply, address, err, time.Since(began)}
@@ -169,7 +172,7 @@ func (b *broker) ask(ctx context.Context, turn int, topics []string) (*pb.RouteR
 				return a.reply, a.address, nil
 			}
 			failed++
-			if problem == nil || problem.Code == "" {
+			if problem == nil || problem.Code == "" && !problem.rejectsCredentials() {
 				problem = statusError(a.err)
 			}
 		}
@@ -202,8 +205,9 @@ func (b *broker) learn(reply *pb.RouteReply, entry string) {
 	}
 	b.entry, b.epoch = entry, reply.Epoch
 	b.route = reply
-	if slices.ContainsFunc(reply.Shards, func(shard *pb.RouteShard) bool { return shard.Leader != "" }) {
+	if namesLeader(reply) {
 		b.leaderlessSince = time.Time{}
+		b.search.pause = 0
 	} else if b.leaderlessSince.IsZero() {
 		b.leaderlessSince = time.Now()
 	}
@@ -281,9 +285,12 @@ func (b *broker) publishView() {
 }
 
 // leader returns the target for a shard.
-func (b *broker) leader(shard uint32) (target, *Error) {
+func (b *broker) leader(ctx context.Context, shard uint32) (target, *Error) {
 	if at, ok := b.view.Load().leaders[shard]; ok {
 		return at, nil
+	}
+	if rejection := b.rejection(ctx); rejection != nil {
+		return target{}, rejection
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -291,6 +298,21 @@ func (b *broker) leader(shard uint32) (target, *Error) {
 		return target{}, notSent("No node answers: %v", b.problem)
 	}
 	return target{}, notSent("No reachable node leads shard %d; an election may be running.", shard)
+}
+
+// rejection returns the error with which the broker rejects the client's credentials, if the last poll has ended so. It
+// asks again first, since they may have been renewed.
+func (b *broker) rejection(ctx context.Context) *Error {
+	b.mu.Lock()
+	err := b.problem
+	b.mu.Unlock()
+	if isRejection(err) {
+		_, _, err = b.ask(ctx, 0, nil)
+	}
+	if isRejection(err) {
+		return statusError(err)
+	}
+	return nil
 }
 
 // topic returns a topic's route, from the cache if possible.
@@ -394,7 +416,7 @@ func (b *broker) await(ctx context.Context, limit time.Duration, isMet func(*vie
 // callLeader makes an idempotent call at the leader of a shard.
 func (b *broker) callLeader(ctx context.Context, shard uint32, method string, request, reply any) error {
 	return b.retry(ctx, func(ctx context.Context) error {
-		at, problem := b.leader(shard)
+		at, problem := b.leader(ctx, shard)
 		if problem != nil {
 			b.requestFailed(at)
 			return problem

@@ -2,6 +2,7 @@ package tallymq
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
@@ -24,6 +25,8 @@ const (
 	checkTimeout = 20 * time.Second
 	// confirmAfter delays the explicit commit after an answer, so that the broker records the check as the decider.
 	confirmAfter = 2 * time.Second
+	// startTime is how long a program with Config.Check gets to call AnswerChecks without a warning.
+	startTime = 10 * time.Second
 )
 
 // Decision is the answer to a check.
@@ -49,20 +52,49 @@ type HalfMessage struct {
 	Checks int
 }
 
+// AnswerChecks lets Config.Check decide the service's half messages, from now until the client is closed. Call it as
+// soon as that function can run. Otherwise the half messages of a process that has died stay in doubt until the first
+// Prepare. It returns at once, and further calls change nothing.
+func (c *Client) AnswerChecks() error {
+	if c.config.Service == "" || c.config.Check == nil {
+		return errors.New("tallymq: AnswerChecks needs Config.Service and Config.Check")
+	}
+	if c.accepting.Err() != nil {
+		return ErrClosed
+	}
+	c.answerChecks()
+	return nil
+}
+
+// warnUnlessAnswering warns once if Config.Check is not being asked. A store begins the checks by itself.
+func (c *Client) warnUnlessAnswering() {
+	if !c.answersChecks.Load() && c.database.Load() == nil {
+		c.checksWarning.Do(func() {
+			c.log.Warn("tallymq: Config.Check is not asked before the first Prepare, so the half messages of an earlier " +
+				"process stay in doubt until then; call Client.AnswerChecks at the start")
+		})
+	}
+}
+
 // answerChecks keeps sessions open from now until the client is closed.
 func (c *Client) answerChecks() {
-	c.startSessions.Do(func() {
+	if !c.answersChecks.Swap(true) {
 		slots := make(chan struct{}, checksAtOnce)
 		serve := func(ctx context.Context, at target) error { return c.serveSession(ctx, at, slots) }
-		c.background(func() {
-			c.broker.onEachNode(c.alive, c.broker.limitTo(sessionsMax, serve), func(err *Error) {
-				// A service that only consumes may lack the grant, and then needs no session.
-				if !err.retryable && (err.Name != "PERMISSION_DENIED" || c.producer.frames.Load() > 0) {
-					c.logRarely(slog.LevelError, "", "tallymq: checks cannot be received", "error", err)
-				}
-			})
-		})
-	})
+		c.background(func() { c.broker.onEachNode(c.alive, c.broker.limitTo(sessionsMax, serve), c.noteSessionError) })
+	}
+}
+
+func (c *Client) noteSessionError(err *Error) {
+	needsSession := c.config.Check != nil || c.producer.frames.Load() > 0
+	switch {
+	case err.retryable:
+	case err.Name == "PERMISSION_DENIED" && !needsSession: // A service that only consumes may lack the grant.
+		c.sessionRefusal.Store(nil)
+	default:
+		c.sessionRefusal.Store(err)
+		c.logRarely(slog.LevelError, "", "tallymq: checks cannot be received", "error", err)
+	}
 }
 
 func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{}) error {
@@ -76,7 +108,7 @@ func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{
 	}
 	stream, err := pb.NewMessagingClient(conn).Session(callCtx)
 	if err != nil {
-		return err
+		return conn.explain(err)
 	}
 	// Recv reports why a Send has failed, and the broker repeats a check whose answer is lost.
 	_ = stream.Send(&pb.SessionRequest{Request: &pb.SessionRequest_Hello{Hello: &pb.SessionHello{
@@ -89,6 +121,7 @@ func (c *Client) serveSession(ctx context.Context, at target, slots chan struct{
 		if err != nil {
 			return c.renewToken(callCtx, err)
 		}
+		c.sessionRefusal.Store(nil)
 		check := reply.GetCheck()
 		if check == nil {
 			continue

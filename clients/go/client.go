@@ -67,7 +67,8 @@ type Config struct {
 	// message follows a delayed one of the same key.
 	IndependentHalves bool
 
-	// Check answers checks of the half messages from Prepare. A store needs none.
+	// Check answers checks of the half messages from Prepare, once Client.AnswerChecks has been called, or else from
+	// the first Prepare. A store needs none.
 	Check func(context.Context, *HalfMessage) (Decision, error)
 	// CheckAfter is how long the broker waits for a decision before the first check: 1 s to a day. The default is
 	// the broker's setting.
@@ -107,13 +108,16 @@ type Client struct {
 	closeOnce    sync.Once
 
 	database      atomic.Pointer[database]
-	startSessions sync.Once
-	turns         *turns
-	loops         failingLoops
-	replies       awaitedReplies
-	parts         sync.Map // a set of healthReporter
-	warnedCallers sync.Map // the application's lines that have had a warning
-	logged        sync.Map // when each recurring problem was last logged
+	answersChecks atomic.Bool
+	checksWarning sync.Once
+	// sessionRefusal is why the broker last refused a session, until one opens.
+	sessionRefusal atomic.Pointer[Error]
+	turns          *turns
+	loops          failingLoops
+	replies        awaitedReplies
+	parts          sync.Map // a set of healthReporter
+	warnedCallers  sync.Map // the application's lines that have had a warning
+	logged         sync.Map // when each recurring problem was last logged
 }
 
 // NewClient returns a client. It connects in the background, so a program can start while the broker is down; Ping
@@ -137,6 +141,13 @@ func NewClient(config Config) (*Client, error) {
 	c.producer = newProducer(c)
 	c.tasks.Go(c.broker.monitor)
 	c.declareTopics()
+	if config.Check != nil && config.Service != "" {
+		c.background(func() {
+			if sleep(c.stopping, startTime) {
+				c.warnUnlessAnswering()
+			}
+		})
+	}
 	return c, nil
 }
 
@@ -286,12 +297,13 @@ func (c *Client) publish(ctx context.Context, message Message, request *requestK
 // Prepare stores a half message, which consumers get only once it is committed. It is for work outside a database;
 // otherwise use Store.Transact. The caller must call Commit, Rollback or Abandon on the result.
 //
-// Prepare needs Config.Service, and Config.Check to decide the half messages of a process that has died. After an
-// error, a half message that was stored all the same is rolled back, or left to Check.
+// Prepare needs Config.Service, and Config.Check to decide the half messages of a process that has died; see
+// AnswerChecks. After an error, a half message that was stored all the same is rolled back, or left to Check.
 func (c *Client) Prepare(ctx context.Context, message Message) (*Half, error) {
 	if c.config.Service == "" || c.config.Check == nil {
 		return nil, errors.New("tallymq: Prepare needs Config.Service and Config.Check")
 	}
+	c.warnUnlessAnswering()
 	c.answerChecks()
 	it, err := c.send(ctx, preparing, message, nil)
 	if err != nil {

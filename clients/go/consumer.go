@@ -88,6 +88,7 @@ type consumer struct {
 	active     map[*work]struct{} // the messages that have a worker
 	hasJoined  bool
 	refusedAt  time.Time // when a subscription was last refused
+	refusal    *Error
 	lastStart  time.Time // when a worker last took a message
 	// duration is a moving average of the handler's run time.
 	duration time.Duration
@@ -175,6 +176,7 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 			stop()
 		default:
 			k.refusedAt = time.Now()
+			k.refusal = err
 			k.logRarely(slog.LevelError, "tallymq: the subscription was refused, and will be tried again", err)
 		}
 	})
@@ -396,7 +398,8 @@ func (k *consumer) confirmLease(w *work) error {
 // only ran out of the handler's own time does not count, since the message may be the cause of that.
 func isBrokerOutage(err error) bool {
 	var refusal *Error
-	return errors.Is(err, ErrUnavailable) && errors.As(err, &refusal) && !isVerdict(err)
+	isOutage := errors.Is(err, ErrUnavailable) && errors.As(err, &refusal) || hasExpiredCertificate(err)
+	return isOutage && !isVerdict(err)
 }
 
 // settle queues the outcome of a message, unless its lease is lost. The caller holds k.mu.

@@ -39,20 +39,30 @@ func (c *Client) awaitDeclaration(ctx context.Context, topic string) error {
 	if isClosed(d.done) {
 		return d.err // This saves each publish a timer.
 	}
-	select {
-	case <-d.done:
-		return d.err
-	case <-ctx.Done():
-		return unavailable(fmt.Errorf("the topic %q is not declared yet: %w", topic, ctx.Err()))
-	case <-time.After(c.config.Timeout):
-		return unavailable(notSent("The broker has not answered the declaration of the topic %q.", topic))
+	timeout := time.After(c.config.Timeout)
+	for {
+		select {
+		case <-d.done:
+			return d.err
+		case <-ctx.Done():
+			return unavailable(fmt.Errorf("the topic %q is not declared yet: %w", topic, ctx.Err()))
+		case <-timeout:
+			return unavailable(notSent("The broker has not answered the declaration of the topic %q.", topic))
+		case <-time.After(retryPauseMax):
+			// The declaration waits for a renewed certificate, but the caller must not.
+			if rejection := c.broker.rejection(ctx); rejection != nil {
+				return rejection
+			}
+		}
 	}
 }
 
-// outlastOutage repeats a call while the broker is unavailable, until ctx ends.
+// outlastOutage repeats a call while the broker is unavailable or the client's certificate awaits its renewal, until
+// ctx ends.
 func outlastOutage(ctx context.Context, call func() error) error {
 	for {
-		if err := call(); !errors.Is(err, ErrUnavailable) || !sleep(ctx, retryPauseMax) {
+		err := call()
+		if !errors.Is(err, ErrUnavailable) && !hasExpiredCertificate(err) || !sleep(ctx, retryPauseMax) {
 			return err
 		}
 	}

@@ -53,6 +53,8 @@ type Error struct {
 	retryAfter          time.Duration
 	// hasNewToken is set if the broker has rejected a token that has since been replaced.
 	hasNewToken bool
+	// isCertificateExpired is set if the server has closed the connection for that reason.
+	isCertificateExpired bool
 }
 
 // Error returns the name, the message and the hint.
@@ -66,6 +68,9 @@ func (e *Error) Error() string {
 	}
 	return text
 }
+
+// summary returns the name and the message, for a problem of Health.
+func (e *Error) summary() string { return e.Name + ": " + e.Message }
 
 // Is reports whether the target is an *Error with the same name.
 func (e *Error) Is(target error) bool {

@@ -73,6 +73,10 @@ func ExampleClient_Prepare() {
 		log.Fatal(err)
 	}
 	defer client.Close(ctx)
+	// An earlier process may have left half messages in doubt.
+	if err := client.AnswerChecks(); err != nil {
+		log.Fatal(err)
+	}
 
 	half, err := client.Prepare(ctx, tallymq.Message{Topic: "payments", Body: []byte("order 42 is paid")})
 	if err != nil {

@@ -56,6 +56,9 @@ func (c *Client) Health() Health {
 	}
 	h.Ready = len(h.Problems) == 0
 	h.Problems = append(h.Problems, c.loops.problems(time.Now())...)
+	if refusal := c.sessionRefusal.Load(); refusal != nil {
+		h.add("the broker refuses to send checks: %s", refusal.summary())
+	}
 	slices.Sort(h.Problems)
 	h.Problems = slices.Compact(h.Problems)
 	return h
@@ -80,6 +83,8 @@ func (b *broker) reportHealth(h *Health) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
+	case isRejection(b.problem):
+		h.add("the broker rejects the client's credentials: %s", statusError(b.problem).summary())
 	case b.problem != nil:
 		h.add("the broker is unavailable: %s", statusError(b.problem).Name)
 	case b.route == nil:
@@ -113,7 +118,7 @@ func (k *consumer) reportHealth(h *Health) {
 		h.add("%s waits for the broker", name)
 	}
 	if time.Since(k.refusedAt) < refusalKept {
-		h.add("the broker refuses the subscription of %s", name)
+		h.add("the broker refuses the subscription of %s: %s", name, k.refusal.summary())
 	}
 	for w := range k.active {
 		var refusal *Error

@@ -2,17 +2,10 @@ package tallymq
 
 import (
 	"context"
-	"fmt"
-	"net"
 	"time"
 
-	"google.golang.org/grpc"
-	grpcbackoff "google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
-	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 
@@ -20,8 +13,7 @@ import (
 )
 
 const (
-	replyBytesMax = 8 << 20
-	probeTimeout  = 3 * time.Second
+	probeTimeout = 3 * time.Second
 	// probePause is the least time between two probes of a node that cannot be reached.
 	probePause = 500 * time.Millisecond
 	// connectTime is how long a node of a cluster with few clients may take to accept a connection.
@@ -83,7 +75,7 @@ func (b *broker) probeNodes() {
 func (b *broker) isInDoubt(n *node) bool {
 	state := connectivity.Idle
 	if conn := b.conns[n.address]; conn != nil {
-		state = conn.GetState()
+		state = conn.state()
 	}
 	switch {
 	case n.reach != direct:
@@ -129,17 +121,13 @@ func (b *broker) awaitConnection(address string, limit time.Duration) bool {
 	}
 	ctx, cancel := context.WithTimeout(b.client.alive, limit)
 	defer cancel()
-	// gRPC resets its subchannels without a lock, which is safe only once an attempt has created them.
-	if conn.GetState() == connectivity.TransientFailure {
-		conn.ResetConnectBackoff()
-	}
-	conn.Connect()
-	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
-		if !conn.WaitForStateChange(ctx, state) {
-			return false
-		}
-	}
-	return true
+	return conn.awaitReady(ctx)
+}
+
+// isSilent reports whether an address answers neither on its connection nor on a new one.
+func (b *broker) isSilent(address string) bool {
+	conn, err := b.conn(address)
+	return err == nil && conn.isSilent.Load()
 }
 
 // probe asks for a node's report, both at its address and by way of the entry. The start times in the two reports
@@ -156,21 +144,28 @@ func (b *broker) probe(n *node, entry string) reach {
 	defer cancel()
 	const method = pb.Admin_GetNode_FullMethodName
 	var found, expected pb.GetNodeReply
+	// A caller without the right to read reports is refused, which still shows that a node has answered.
+	isDenied := func(err error) bool { return err != nil && statusError(err).Name == "PERMISSION_DENIED" }
 	forwarded := make(chan error, 1)
 	go func() {
 		ctx := metadata.AppendToOutgoingContext(ctx, "tallymq-forward", "node:"+n.name)
-		forwarded <- b.invoke(ctx, target{address: entry}, method, &pb.GetNodeRequest{}, &expected)
+		err := b.invoke(ctx, target{address: entry}, method, &pb.GetNodeRequest{}, &expected)
+		// The node has had the time to answer the entry, so its silence towards this client is not due to load.
+		if (err == nil || isDenied(err)) && b.isSilent(n.address) {
+			cancel()
+		}
+		forwarded <- err
 	}()
 	directErr := b.invoke(ctx, target{address: n.address}, method, &pb.GetNodeRequest{}, &found)
 	forwardedErr := <-forwarded
-	// A caller without the right to read reports is refused, which still shows that a node has answered.
-	isDenied := func(err error) bool { return err != nil && statusError(err).Name == "PERMISSION_DENIED" }
 	startMs := func(reply *pb.GetNodeReply) int64 {
 		return reply.GetReport().GetTimeMs() - int64(reply.GetReport().GetUptimeMs())
 	}
 	switch {
 	case isDenied(directErr):
 		return direct
+	case isRejection(directErr) && isRejection(forwardedErr):
+		return n.reach // That says nothing about the node, and a publish must get the same error.
 	case status.Code(directErr) == codes.DeadlineExceeded && n.reach != hidden && b.awaitConnection(n.address, 0):
 		// gRPC accepts a connection however busy the node is. Forwarding to it would only add load.
 		if n.wasDirect {
@@ -189,48 +184,17 @@ func (b *broker) probe(n *node, entry string) reach {
 	return direct
 }
 
-// conn returns the connection to an address. gRPC connects on the first call, and reconnects by itself.
-func (b *broker) conn(address string) (*grpc.ClientConn, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.client.alive.Err() != nil {
-		return nil, ErrClosed
-	}
-	if conn := b.conns[address]; conn != nil {
-		return conn, nil
-	}
-	security := insecure.NewCredentials()
-	if config := b.client.config; config.TLS != nil {
-		security = credentials.NewTLS(config.TLS)
-	} else if config.Token != nil && !isLoopback(address) {
-		return nil, fmt.Errorf("a token is sent only over TLS or loopback, not to %s", address)
-	}
-	// With passthrough, each new connection resolves the name again.
-	conn, err := grpc.NewClient("passthrough:///"+address,
-		grpc.WithTransportCredentials(security),
-		grpc.WithKeepaliveParams(keepalive.ClientParameters{
-			Time: 10 * time.Second, Timeout: 10 * time.Second, PermitWithoutStream: true,
-		}),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           grpcbackoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, Jitter: 0.2, MaxDelay: time.Second},
-			MinConnectTimeout: 10 * time.Second,
-		}),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(replyBytesMax)),
-		// Fixed windows turn off gRPC's bandwidth probes, each of which costs the node a ping.
-		grpc.WithStaticStreamWindowSize(replyBytesMax), grpc.WithStaticConnWindowSize(2*replyBytesMax),
-	)
-	if err == nil {
-		b.conns[address] = conn
-	}
-	return conn, err
-}
-
 // dial returns the connection to a target, and a context with the metadata of a call to it.
-func (b *broker) dial(ctx context.Context, at target) (context.Context, *grpc.ClientConn, error) {
+func (b *broker) dial(ctx context.Context, at target) (context.Context, *connection, error) {
 	conn, err := b.conn(at.address)
 	if err != nil {
 		return nil, nil, notSent("%v", err)
 	}
+	ctx, err = b.withMetadata(ctx, at)
+	return ctx, conn, err
+}
+
+func (b *broker) withMetadata(ctx context.Context, at target) (context.Context, error) {
 	if name := *b.clusterName.Load(); name != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "tallymq-cluster", name)
 	}
@@ -240,11 +204,11 @@ func (b *broker) dial(ctx context.Context, at target) (context.Context, *grpc.Cl
 	if source := b.client.config.Token; source != nil {
 		token, err := source(ctx)
 		if err != nil {
-			return nil, nil, notSent("Config.Token failed: %v", err)
+			return nil, notSent("Config.Token failed: %v", err)
 		}
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", bearer(token))
 	}
-	return ctx, conn, nil
+	return ctx, nil
 }
 
 // invoke makes one attempt of a unary call.
@@ -261,22 +225,14 @@ func (b *broker) call(ctx context.Context, at target, method string, request, re
 		if err != nil {
 			return err
 		}
-		err = b.client.renewToken(callCtx, conn.Invoke(callCtx, method, request, reply))
-		if err == nil || !statusError(err).hasNewToken || renewals == renewalsMax {
+		err = b.client.renewToken(callCtx, conn.explain(conn.Invoke(callCtx, method, request, reply)))
+		if err == nil || renewals == renewalsMax {
+			return err
+		}
+		// All calls are idempotent. One that was cut off by a new connection is no sign of an outage.
+		wasReplaced := conn.open.Err() != nil && ctx.Err() == nil
+		if !wasReplaced && !statusError(err).hasNewToken {
 			return err
 		}
 	}
-}
-
-func (b *broker) close() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, conn := range b.conns {
-		_ = conn.Close()
-	}
-}
-
-func isLoopback(address string) bool {
-	host, _, _ := net.SplitHostPort(address)
-	return host == "localhost" || net.ParseIP(host).IsLoopback()
 }

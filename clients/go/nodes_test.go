@@ -19,7 +19,7 @@ func TestAProbeDoesNotRaceWithTheFirstConnectionAttempt(t *testing.T) {
 	defer server.Stop()
 	address := listener.Addr().String()
 	for range 50 {
-		c := &broker{client: &Client{alive: t.Context()}, conns: map[string]*grpc.ClientConn{}}
+		c := &broker{client: &Client{alive: t.Context()}, conns: map[string]*connection{}}
 		conn, err := c.conn(address)
 		if err != nil {
 			t.Fatal(err)

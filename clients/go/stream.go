@@ -5,6 +5,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -78,7 +80,7 @@ func (s *produceStream) serve(ctx context.Context, broker *broker, at target) er
 	s.callCtx = callCtx
 	stream, err := pb.NewMessagingClient(conn).Produce(callCtx)
 	if err != nil {
-		return err
+		return conn.explain(err)
 	}
 	go func() {
 		for {
@@ -109,7 +111,7 @@ func (s *produceStream) serve(ctx context.Context, broker *broker, at target) er
 // roundTrip sends a request to a shard's leader once, and waits for the reply until the leader changes or ctx ends.
 func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.ProduceRequest) (*pb.ProduceReply, *Error) {
 	current := p.broker.view.Load()
-	at, problem := p.broker.leader(shard)
+	at, problem := p.broker.leader(ctx, shard)
 	if problem != nil {
 		return nil, problem
 	}
@@ -129,6 +131,9 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 		s.mu.Unlock()
 	}()
 
+	size := int64(proto.Size(request))
+	p.broker.unansweredBytes.Add(size)
+	defer p.broker.unansweredBytes.Add(-size)
 	stuck := time.NewTicker(stuckAfter)
 	defer stuck.Stop()
 	unsent := s.requests // nil once the request is sent
@@ -166,7 +171,7 @@ func (p *producer) roundTrip(ctx context.Context, shard uint32, frame *pb.Produc
 // screen returns a reply, unless that rejects the token. A stream keeps its first token, so it is then retired.
 func (p *producer) screen(at target, s *produceStream, reply *pb.ProduceReply) (*pb.ProduceReply, *Error) {
 	refusal := reply.GetRefusal()
-	if refusal == nil || !refusalError(refusal).rejectsToken() {
+	if refusal == nil || !refusalError(refusal).rejectsCredentials() {
 		return reply, nil
 	}
 	rejection := p.client.renewToken(s.callCtx, refusalError(refusal))
@@ -197,7 +202,7 @@ func (p *producer) exchange(ctx context.Context, shard uint32, frame *pb.Produce
 			p.broker.requestFailed(current.leaders[shard])
 		}
 		mayRetry := problem.retryable
-		if problem.rejectsToken() {
+		if problem.rejectsCredentials() {
 			// The next stream fetches the token again. After a change of leader, the frame may meet another old stream.
 			rejections++
 			mayRetry = rejections <= renewalsMax && (rejections == 1 || problem.hasNewToken)

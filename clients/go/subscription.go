@@ -92,7 +92,7 @@ func (k *consumer) subscribe(ctx context.Context, at target) error {
 	}
 	stream, err := pb.NewMessagingClient(conn).Subscribe(callCtx)
 	if err != nil {
-		return err
+		return conn.explain(err)
 	}
 	s := &subscription{wake: make(chan struct{}, 1), runSize: 1, arriving: map[uint32]arrivingLease{}}
 	k.mu.Lock()

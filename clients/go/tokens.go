@@ -104,12 +104,14 @@ func readToken(path string) (string, error) {
 
 func bearer(token string) string { return "Bearer " + strings.TrimSpace(token) }
 
-func (e *Error) rejectsToken() bool { return e.Name == "UNAUTHENTICATED" }
+func (e *Error) rejectsCredentials() bool { return e.Name == "UNAUTHENTICATED" }
+
+func isRejection(err error) bool { return err != nil && statusError(err).rejectsCredentials() }
 
 // renewToken returns the error of a call whose context came from dial. If the broker has rejected the call's token, it
 // fetches the token again, and notes in the error whether that has changed.
 func (c *Client) renewToken(callCtx context.Context, err error) error {
-	if err == nil || c.config.Token == nil || !statusError(err).rejectsToken() {
+	if c.config.Token == nil || !isRejection(err) {
 		return err
 	}
 	if c.tokenFile != nil {

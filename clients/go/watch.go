@@ -89,6 +89,9 @@ func (b *broker) requestFailed(at target) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.trouble.note(at.address)
+	if conn := b.conns[at.address]; conn != nil {
+		signal(conn.doubted)
+	}
 	isInvolved := b.trouble.involves(b.watch.address) || b.mustForward()
 	isDoubted := isInvolved && b.trouble.outlasts(b.spread()/3-stuckAfter) || b.isOverdue()
 	// Polls that only confirm the stream become rarer.
@@ -155,8 +158,13 @@ func (b *broker) poll(ctx context.Context) {
 		b.learn(reply, entry)
 		b.offerWatch(reply, entry)
 	}
+	if err == nil || statusError(err).Code != "" && statusError(err).retryable {
+		b.leaveIfCutOff(b.entry)
+	}
 	b.mu.Unlock()
-	if err != nil {
+	if isRejection(err) {
+		b.client.logRarely(slog.LevelError, "", "tallymq: the broker rejects the client's credentials", "error", err)
+	} else if err != nil {
 		b.client.logRarely(slog.LevelWarn, "", "tallymq: no node answers", "error", err)
 	}
 }
@@ -209,6 +217,7 @@ func (b *broker) runWatch(ctx context.Context, address string, first *pb.RouteRe
 		b.watch.retryAt = time.Now().Add(backoff(failures, reopenPauseMax))
 	}
 	b.mu.Unlock()
+	b.doubt(address)
 	b.client.log.Debug("tallymq: the stream of routes has ended", "from", address, "error", err)
 	if sleep(ctx, turn) {
 		b.streamFailed(target{address: address})

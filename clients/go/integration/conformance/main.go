@@ -36,6 +36,7 @@ type command struct {
 	CheckAfterMs      int      `json:"check_after_ms"`
 	TimeoutMs         int      `json:"timeout_ms"`
 	HandlerTimeoutMs  int      `json:"handler_timeout_ms"`
+	ShutdownTimeoutMs int      `json:"shutdown_timeout_ms"`
 	ResourceMs        int      `json:"resource_ms"`
 	EveryOption       bool     `json:"every_option"`
 	CircuitBreaker    bool     `json:"circuit_breaker"`

@@ -49,8 +49,23 @@ func (s service[Tx]) run() {
 			emitHealth(s.client.Health())
 		}
 	}
-	check(s.client.Close(context.Background()))
-	running.Wait()
+	if s.settings.ShutdownTimeoutMs == 0 {
+		check(s.client.Close(context.Background()))
+		running.Wait()
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), milliseconds(s.settings.ShutdownTimeoutMs))
+	defer cancel()
+	log.Print("Close returned ", s.client.Close(ctx))
+}
+
+// closePool waits for the pool to close, unless the stop has a limit.
+func closePool(settings command, close func()) {
+	if settings.ShutdownTimeoutMs == 0 {
+		close()
+	} else {
+		go close()
+	}
 }
 
 func (s service[Tx]) startConsumers(running *sync.WaitGroup) {

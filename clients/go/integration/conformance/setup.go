@@ -92,7 +92,7 @@ func runWithPgx(settings command, client *tallymq.Client, url string) {
 		config.ConnConfig.Tracer = queryTracer{}
 	}
 	pool := must(pgxpool.NewWithConfig(context.Background(), config))
-	defer pool.Close()
+	defer closePool(settings, pool.Close)
 	service[pgx.Tx]{
 		settings:   settings,
 		client:     client,
@@ -113,7 +113,7 @@ func open(settings command, driver, source string) *sql.DB {
 }
 
 func runWithSQL(settings command, client *tallymq.Client, db *sql.DB, dialect tallysql.Dialect) {
-	defer db.Close()
+	defer closePool(settings, func() { db.Close() })
 	db.SetMaxOpenConns(settings.PoolSize)
 	service[tallysql.Tx]{
 		settings: settings,
