@@ -60,6 +60,14 @@ type Config struct {
 	// Set it in new programs. Without it, the store reads the goroutines' stacks to find handlers that are stuck waiting
 	// for the pool, frees them with one connection beyond the pool's limit, and only then leaves one free.
 	ReserveConnection bool
+	// DisableDatabaseKeepalive leaves PostgreSQL's TCP keepalives as they are. By default a handler's transaction lowers
+	// them, so that the server ends it 30 s after this machine has gone silent. They never end a live handler, and do
+	// not apply while a reply of the server is unacknowledged.
+	DisableDatabaseKeepalive bool
+	// DatabaseTCPTimeout sets PostgreSQL's tcp_user_timeout for a handler's transaction: 1 s to a day, and by default
+	// none. It covers an unacknowledged reply too, so set it in production, such as to 30 s. But it also ends a live
+	// handler that pauses for so long in the middle of a large result.
+	DatabaseTCPTimeout time.Duration
 
 	// IndependentHalves stores the messages of a store's transaction as independent half messages, each with its own
 	// marker row. That is faster for a few messages, above all to topics on one shard. The database still decides them
@@ -182,6 +190,8 @@ func (config Config) validate() error {
 		return errors.New("the BufferBytes must be at least 8 MiB")
 	case config.CheckAfter != 0 && (config.CheckAfter < time.Second || config.CheckAfter > 24*time.Hour):
 		return errors.New("the CheckAfter must be 1 s to a day")
+	case config.DatabaseTCPTimeout != 0 && (config.DatabaseTCPTimeout < time.Second || config.DatabaseTCPTimeout > 24*time.Hour):
+		return errors.New("the DatabaseTCPTimeout must be 1 s to a day")
 	case config.Compression < NoCompression || config.Compression > LZ4:
 		return errors.New("the Compression must be NoCompression, Zstd or LZ4")
 	}
@@ -208,12 +218,13 @@ func (c *Client) Close(ctx context.Context) (err error) {
 			err = c.producer.flush(ctx)
 		}
 		if db := c.database.Load(); db != nil && err == nil {
-			db.deleteMarkers(ctx)
+			// Some drivers ignore ctx while their server is silent. Markers that stay are left to a sweep.
+			_ = callOrAbandon(ctx, 0, func() error { return db.deleteMarkers(ctx) })
 		}
 		c.mu.Lock()
 		c.kill()
 		c.mu.Unlock()
-		c.broker.close()
+		c.tasks.Go(c.broker.close) // gRPC waits for seconds if a silent node has let the socket's buffer fill up.
 		err = cmp.Or(err, wait(ctx, &c.tasks))
 	})
 	return err

@@ -4,7 +4,10 @@ import (
 	"context"
 	"crypto/tls"
 	"fmt"
+	"maps"
 	"net"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -67,10 +70,13 @@ func (b *broker) adopt(conn *connection) {
 
 func (b *broker) close() {
 	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, conn := range b.conns {
-		conn.close()
+	conns := slices.Collect(maps.Values(b.conns))
+	b.mu.Unlock()
+	var closing sync.WaitGroup
+	for _, conn := range conns {
+		closing.Go(conn.close)
 	}
+	closing.Wait()
 }
 
 func (c *Client) newConnection(address string, dialer *dialer) (*connection, error) {

@@ -54,6 +54,12 @@ type database struct {
 	wakeBeat   chan struct{}
 	wakeDelete chan struct{}
 
+	// lacksSetStatement is set on MySQL, as opposed to MariaDB.
+	lacksSetStatement atomic.Bool
+	// wantedKeepalives are the settings for handlers' transactions, until refusesKeepalives is set.
+	wantedKeepalives  tables.Keepalives
+	refusesKeepalives atomic.Bool
+
 	mu sync.Mutex
 	// former are the servers that this process has seen replaced, oldest first. Producers go on using such a stamp
 	// until each has noticed the change, so it still counts as this database.
@@ -76,6 +82,26 @@ func (db *database) own(ctx context.Context, work func(context.Context, tables.C
 		return db.dialect.Explain(err)
 	}
 	return tx.Commit(ctx)
+}
+
+// keepalives returns the settings for a handler's transaction.
+func (db *database) keepalives() tables.Keepalives {
+	if db.refusesKeepalives.Load() {
+		return ""
+	}
+	return db.wantedKeepalives
+}
+
+// noteRefusal reports whether a transaction has failed because of its keepalives. Later ones then go without.
+func (db *database) noteRefusal(sent tables.Keepalives, err error) bool {
+	if !sent.AreRefusedBy(err) {
+		return false
+	}
+	if !db.refusesKeepalives.Swap(true) {
+		db.client.log.Warn("tallymq: The database refuses TCP keepalive settings, so it may keep the locks of a lost "+
+			"worker for hours", "error", err)
+	}
+	return true
 }
 
 // discardIfReadOnly keeps a connection out of the pool if it may lead to an old primary. The next one looks up the

@@ -124,9 +124,9 @@ func (b *broker) replace(old, next *connection, reason string) {
 	}
 	b.adopt(next)
 	b.mu.Unlock()
-	old.close()
 	signal(b.wake)
 	b.client.logRarely(slog.LevelInfo, old.address, "tallymq: using a new connection, because "+reason, "address", old.address)
+	old.close()
 }
 
 // search is the state of the search for a server that knows a leader. broker.mu guards it.

@@ -22,7 +22,8 @@ type Health struct {
 	// out of the probe of a service that answers requests.
 	Ready bool
 	// Problems says what is wrong, and names the broker or the database if that is the cause. The log has the errors.
-	// A background loop that keeps failing is a problem that affects neither Live nor Ready.
+	// A background loop that keeps failing, a refusal of checks, and messages whose rows another database session
+	// holds are problems that affect neither Live nor Ready.
 	Problems []string
 	// OldestHandler is nil if no handler runs. A slow handler affects neither Live nor Ready.
 	OldestHandler *RunningHandler
@@ -56,6 +57,11 @@ func (c *Client) Health() Health {
 	}
 	h.Ready = len(h.Problems) == 0
 	h.Problems = append(h.Problems, c.loops.problems(time.Now())...)
+	for part := range c.parts.Range {
+		if store, isStore := part.(interface{ blocks() []string }); isStore {
+			h.Problems = append(h.Problems, store.blocks()...)
+		}
+	}
 	if refusal := c.sessionRefusal.Load(); refusal != nil {
 		h.add("the broker refuses to send checks: %s", refusal.summary())
 	}
@@ -105,6 +111,18 @@ func (s *Store[Tx]) reportHealth(h *Health) {
 	case s.state != running && len(s.handlers) > 0:
 		h.add("the store has handlers, but Store.Run is not running")
 	}
+}
+
+// blocks returns a problem for each handler whose messages have long been blocked.
+func (s *Store[Tx]) blocks() (problems []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, in := range s.handlers {
+		if problem := in.blocked.problem(); problem != "" {
+			problems = append(problems, problem)
+		}
+	}
+	return problems
 }
 
 func (k *consumer) reportHealth(h *Health) {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"tallymq.example/tallymq/internal/tables"
@@ -51,8 +50,9 @@ type inbox[Tx any] struct {
 	// groupHasParticipant is set if any handler of this store is a saga's participant in the same group.
 	groupHasParticipant bool
 
-	keysLocked atomic.Int64
-	wakeClean  chan struct{}
+	blocked   *blockedMessages
+	cleaner   *tables.Cleaner
+	wakeClean chan struct{}
 
 	mu           sync.Mutex
 	horizons     map[int64]int64
@@ -71,7 +71,7 @@ func (in *inbox[Tx]) handle(ctx context.Context, m *Delivery) error {
 func (in *inbox[Tx]) apply(ctx context.Context, m *Delivery) error {
 	ctx = context.WithValue(ctx, inHandler{}, in.store.db)
 	for retries := 0; ; retries++ {
-		err := in.try(ctx, m, in.options.Isolation, true)
+		err := in.blocked.run(ctx, m, func(bound tables.Bound) error { return in.try(ctx, m, bound, in.options.Isolation, true) })
 		if retries == conflictRetriesMax || isVerdict(err) || !tables.IsConflict(err) ||
 			!sleep(ctx, backoff(retries, 250*time.Millisecond)) {
 			in.fenceIfFailed(ctx, m, err)
@@ -84,7 +84,8 @@ func (in *inbox[Tx]) apply(ctx context.Context, m *Delivery) error {
 // letter next, and a consumer that was paused during an earlier delivery must not apply it after that.
 func (in *inbox[Tx]) fenceIfFailed(ctx context.Context, m *Delivery, failure error) {
 	var waits *outage
-	if failure == nil || m.FencingToken == 0 || errors.As(failure, &waits) && !waits.lostConnection {
+	hasNotBegun := errors.As(failure, &waits) && !waits.lostConnection || errors.Is(failure, tables.ErrBlocked)
+	if failure == nil || m.FencingToken == 0 || hasNotBegun {
 		return
 	}
 	if err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
@@ -122,13 +123,15 @@ func (in *inbox[Tx]) checkWatermark(ctx context.Context, conn tables.Conn, m *De
 // On MySQL, reading the horizons takes the snapshot that the handler would then read from. So with mayRestart it
 // starts over, and finds them cached unless it is very slow. Only then does it read them with a lock, which keeps a
 // pruner waiting until the handler ends.
-func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.IsolationLevel, mayRestart bool) error {
+func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, bound tables.Bound, isolation sql.IsolationLevel, mayRestart bool) error {
 	began := time.Now()
 	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation}, m.FencingToken != 0)
 	if err != nil {
 		return &outage{cause: err}
 	}
 	defer t.rollBack(ctx)
+	t.conn.Bound = bound
+	t.conn.Keepalives = t.db.keepalives()
 	deadlocks := in.store.deadlocks
 	holder := deadlocks.add(t.inner)
 	defer deadlocks.remove(holder)
@@ -144,12 +147,12 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	default:
 		err = in.admit(ctx, t.conn, m, began, mayRestart)
 	}
-	if errors.Is(err, errSnapshotTaken) {
+	if isRestart := errors.Is(err, errSnapshotTaken); isRestart || t.db.noteRefusal(t.conn.Keepalives, err) {
 		deadlocks.remove(holder)
 		t.rollBack(ctx)
-		return in.try(ctx, m, isolation, false)
+		return in.try(ctx, m, bound, isolation, mayRestart && !isRestart)
 	}
-	if err != nil && !isVerdict(err) && !errors.Is(err, errStale) {
+	if err != nil && !isVerdict(err) && !errors.Is(err, errStale) && !errors.Is(err, tables.ErrBlocked) {
 		discardIfReadOnly(t.inner, err)
 		return &outage{cause: explain(err)}
 	}
@@ -165,6 +168,9 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 		err = in.requireAnswer(ctx, t.conn, m, callHandler)
 	default:
 		err = callHandler()
+	}
+	if errors.Is(err, tables.ErrBlocked) {
+		return err
 	}
 	if err == nil {
 		err = in.checkWatermark(ctx, t.conn, m)
@@ -184,7 +190,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, isolation sql.Isolati
 	// SET TRANSACTION cannot change the level after the inbox's statements, but may repeat the level of BEGIN.
 	wanted, isRefused := t.guard.RefusedIsolation(err)
 	if isRefused && isolation == in.options.Isolation && wanted != isolation && !errors.Is(err, errPartlyApplied) {
-		return in.try(ctx, m, wanted, true)
+		return in.try(ctx, m, bound, wanted, true)
 	}
 	return err
 }
@@ -262,7 +268,7 @@ func (in *inbox[Tx]) rowsOf(m *Delivery) []tables.InboxRow {
 // admit refuses a message that had no inbox row, if its row may have been pruned.
 func (in *inbox[Tx]) admit(ctx context.Context, conn tables.Conn, m *Delivery, began time.Time, mayRestart bool) error {
 	nowMs := in.store.client.broker.nowMs()
-	if m.FencingToken != 0 && in.keysLocked.Add(1)%tables.IDsMax == 0 {
+	if m.FencingToken != 0 && in.cleaner.Earn() {
 		signal(in.wakeClean)
 	}
 	timeMs := m.timeMs()
@@ -330,20 +336,18 @@ func (in *inbox[Tx]) skip(ctx context.Context, t *transaction[Tx], m *Delivery, 
 	return nil
 }
 
-// cleanKeyLocks scans a page of key locks for each page's worth that the handler takes, which bounds their table.
+// cleanKeyLocks scans pages of key locks as the handler takes new ones, which bounds their table.
 func (in *inbox[Tx]) cleanKeyLocks(ctx context.Context) {
-	after := tables.RandomID()[:16] // Processes start at different keys.
 	for {
-		select {
-		case <-in.wakeClean:
-		case <-ctx.Done():
-			return
+		for !in.cleaner.Spend() {
+			select {
+			case <-in.wakeClean:
+			case <-ctx.Done():
+				return
+			}
 		}
 		beforeMs := in.store.client.broker.nowMs() - keyLockKept.Milliseconds()
-		err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) (err error) {
-			after, err = conn.CleanKeyLocks(ctx, in.place, after, beforeMs)
-			return err
-		})
+		err := in.store.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return in.cleaner.Scan(ctx, conn, beforeMs) })
 		if ctx.Err() != nil {
 			return
 		}

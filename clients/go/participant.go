@@ -91,7 +91,11 @@ func (in *inbox[Tx]) giveUp(ctx context.Context, m *Delivery, failure error) err
 
 // answer moves the barrier, calls the handler if the barrier allows that, and adds the reply to the transaction.
 func (p *participation) answer(ctx context.Context, conn tables.Conn, out *Out, callHandler func() error) error {
-	runsHandler, isNew, err := p.moveBarrier(ctx, conn)
+	var runsHandler, isNew bool
+	err := conn.Bounded(ctx, func() (err error) {
+		runsHandler, isNew, err = p.moveBarrier(ctx, conn)
+		return err
+	})
 	if err != nil {
 		return barrierError(err)
 	}

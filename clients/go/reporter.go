@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"tallymq.example/tallymq/internal/tables"
 	pb "tallymq.example/tallymq/tallymqv1"
 )
 
@@ -30,6 +31,7 @@ type failure struct {
 	delay        time.Duration
 	deadLetter   bool
 	keepsAttempt bool
+	isBlocked    bool
 }
 
 // outcomes are what a reporter has yet to send.
@@ -72,6 +74,7 @@ func (r *reporter) add(message leased, err error) {
 	default:
 		decided := verdictOf(err)
 		f := failure{reason: err.Error(), delay: decided.delay, deadLetter: decided.deadLetter, keepsAttempt: decided.keepsAttempt}
+		f.isBlocked = errors.Is(err, tables.ErrBlocked)
 		f.reason = strings.ToValidUTF8(f.reason[:min(len(f.reason), reasonBytesMax)], "")
 		if r.queued.failed == nil {
 			r.queued.failed = map[failure][]leased{}
@@ -98,7 +101,7 @@ func (r *reporter) flush(ctx context.Context) {
 // attempt and the delay of a message that is not the first of its key. Releases go last; see releaseMissing.
 func (r *reporter) report() {
 	k := r.consumer
-	ctx, group := k.reporting, k.options.Group
+	ctx := k.reporting
 	for {
 		select {
 		case <-r.wake:
@@ -114,9 +117,7 @@ func (r *reporter) report() {
 		for f, messages := range queued.failed {
 			err = cmp.Or(err, r.fail(ctx, f, r.rangesOf(messages, false)))
 		}
-		_, releaseErr := r.call(ctx, pb.Messaging_Release_FullMethodName, r.rangesOf(queued.released, false),
-			func(ranges []*pb.LeasedRange) any { return &pb.ReleaseRequest{ConsumerGroup: group, Ranges: ranges} })
-		if err = cmp.Or(err, releaseErr); err != nil {
+		if err = cmp.Or(err, r.release(ctx, r.rangesOf(queued.released, false))); err != nil {
 			k.logRarely(slog.LevelWarn, "tallymq: outcomes were not stored, so their messages will be delivered again", err)
 		}
 		k.reported(queued.held)
@@ -134,7 +135,7 @@ func mergePostponements(failed map[failure][]leased) {
 	for _, f := range longestFirst {
 		switch {
 		case !f.keepsAttempt:
-		case shared.keepsAttempt && shared.delay-f.delay <= min(f.delay/100, time.Second):
+		case shared.keepsAttempt && shared.isBlocked == f.isBlocked && shared.delay-f.delay <= min(f.delay/100, time.Second):
 			failed[shared] = append(failed[shared], failed[f]...)
 			delete(failed, f)
 		default:
@@ -163,6 +164,14 @@ func (r *reporter) acknowledge(ctx context.Context, queued outcomes) error {
 	return err
 }
 
+// release gives messages back, due at once.
+func (r *reporter) release(ctx context.Context, ranges []*pb.LeasedRange) error {
+	_, err := r.call(ctx, pb.Messaging_Release_FullMethodName, ranges, func(ranges []*pb.LeasedRange) any {
+		return &pb.ReleaseRequest{ConsumerGroup: r.consumer.options.Group, Ranges: ranges}
+	})
+	return err
+}
+
 // fail sends a postponement or a negative acknowledgement.
 func (r *reporter) fail(ctx context.Context, f failure, ranges []*pb.LeasedRange) error {
 	group := r.consumer.options.Group
@@ -173,6 +182,9 @@ func (r *reporter) fail(ctx context.Context, f failure, ranges []*pb.LeasedRange
 		})
 		if !errors.Is(err, &Error{Name: "UNIMPLEMENTED"}) && !errors.Is(err, &Error{Name: "UPGRADE_UNFINISHED"}) {
 			return err
+		}
+		if f.isBlocked { // The handler has not asked for this, so the message loses its delay and not an attempt.
+			return r.release(ctx, ranges)
 		}
 		r.consumer.logRarely(slog.LevelError, "tallymq: "+cannotPostpone, err)
 		f.reason = cannotPostpone

@@ -55,7 +55,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 	}
 	s.handlers = append(s.handlers, &inbox[Tx]{
 		store: s, place: place, options: options, handler: handler, watchdog: newWatchdog(options),
-		wakeClean: make(chan struct{}, 1),
+		blocked: newBlockedMessages(s.db, place), cleaner: tables.NewCleaner(place), wakeClean: make(chan struct{}, 1),
 	})
 }
 
@@ -146,7 +146,7 @@ func (s *Store[Tx]) awaitDatabase(ctx context.Context) error {
 	return nil
 }
 
-// probe tests that the tables which the handlers need can be read.
+// probe tests that the tables which the handlers need can be read, and tells MySQL from MariaDB.
 func (s *Store[Tx]) probe(ctx context.Context) error {
 	if err := s.db.open(ctx); err != nil || len(s.handlers) == 0 {
 		return err
@@ -157,5 +157,12 @@ func (s *Store[Tx]) probe(ctx context.Context) error {
 			needed = "tallymq_inbox, tallymq_turn, tallymq_pruned, tallymq_pruner"
 		}
 	}
-	return explain(s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error { return conn.Probe(ctx, needed) }))
+	return explain(s.db.own(ctx, func(ctx context.Context, conn tables.Conn) error {
+		if err := conn.Probe(ctx, needed); err != nil || conn.Dialect != tables.MySQL {
+			return err
+		}
+		hasSetStatement, err := conn.HasSetStatement(ctx)
+		s.db.lacksSetStatement.Store(!hasSetStatement)
+		return err
+	}))
 }

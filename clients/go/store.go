@@ -38,6 +38,9 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 		client: client, dialect: driver.Dialect(), beginOwn: driver.BeginOwn,
 		opening: make(chan struct{}, 1), wakeBeat: make(chan struct{}, 1), wakeDelete: make(chan struct{}, 1),
 	}
+	if db.dialect == tables.PostgreSQL {
+		db.wantedKeepalives = tables.NewKeepalives(!client.config.DisableDatabaseKeepalive, client.config.DatabaseTCPTimeout)
+	}
 	if !client.database.CompareAndSwap(nil, db) {
 		return nil, errors.New("tallymq: the client has a store already; another database needs a client of its own, " +
 			"with another Config.Service")

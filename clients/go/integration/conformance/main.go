@@ -24,25 +24,27 @@ type command struct {
 		Kind, Host, User, Name string
 		Port                   int
 	}
-	TLS               *struct{ CA, Certificate, Key string }
-	Topics            []string
-	Workers           int
-	Tracing           bool
-	OtherTopic        string   `json:"other_topic"`
-	TokenFile         string   `json:"token_file"`
-	PoolSize          int      `json:"pool_size"`
-	MaxAttempts       int      `json:"max_attempts"`
-	LeaseMs           int      `json:"lease_ms"`
-	CheckAfterMs      int      `json:"check_after_ms"`
-	TimeoutMs         int      `json:"timeout_ms"`
-	HandlerTimeoutMs  int      `json:"handler_timeout_ms"`
-	ShutdownTimeoutMs int      `json:"shutdown_timeout_ms"`
-	ResourceMs        int      `json:"resource_ms"`
-	EveryOption       bool     `json:"every_option"`
-	CircuitBreaker    bool     `json:"circuit_breaker"`
-	IndependentHalves bool     `json:"independent_halves"`
-	KeyRuns           bool     `json:"key_runs"`
-	SagaTopics        []string `json:"saga_topics"`
+	TLS                  *struct{ CA, Certificate, Key string }
+	Topics               []string
+	Workers              int
+	Tracing              bool
+	OtherTopic           string   `json:"other_topic"`
+	TokenFile            string   `json:"token_file"`
+	PoolSize             int      `json:"pool_size"`
+	MaxAttempts          int      `json:"max_attempts"`
+	LeaseMs              int      `json:"lease_ms"`
+	CheckAfterMs         int      `json:"check_after_ms"`
+	TimeoutMs            int      `json:"timeout_ms"`
+	HandlerTimeoutMs     int      `json:"handler_timeout_ms"`
+	ShutdownTimeoutMs    int      `json:"shutdown_timeout_ms"`
+	DatabaseKeepalive    *bool    `json:"database_keepalive"`
+	DatabaseTCPTimeoutMs int      `json:"database_tcp_timeout_ms"`
+	ResourceMs           int      `json:"resource_ms"`
+	EveryOption          bool     `json:"every_option"`
+	CircuitBreaker       bool     `json:"circuit_breaker"`
+	IndependentHalves    bool     `json:"independent_halves"`
+	KeyRuns              bool     `json:"key_runs"`
+	SagaTopics           []string `json:"saga_topics"`
 }
 
 type event struct {

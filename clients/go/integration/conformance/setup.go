@@ -36,6 +36,8 @@ func configOf(settings command) tallymq.Config {
 		CheckAfter:        milliseconds(settings.CheckAfterMs),
 		Logger:            slog.New(logEmitter{}),
 	}
+	config.DisableDatabaseKeepalive = settings.DatabaseKeepalive != nil && !*settings.DatabaseKeepalive
+	config.DatabaseTCPTimeout = milliseconds(settings.DatabaseTCPTimeoutMs)
 	for _, name := range settings.Topics {
 		config.Topics[name] = tallymq.TopicOptions{OrderedByKey: true, Queues: 2}
 	}

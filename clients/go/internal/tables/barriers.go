@@ -23,15 +23,16 @@ func FirstStepID(timeMs int64) string {
 
 // InsertBarrier reports false, and changes nothing, if the step has a barrier already.
 func (c Conn) InsertBarrier(ctx context.Context, inbox Inbox, b Barrier) (bool, error) {
-	const into = "tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, ?, ?)"
+	into := "tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, " + c.boundValue("text") + ", ?)"
 	detail := sql.NullString{String: b.Detail, Valid: b.Detail != ""}
-	count, err := c.exec(ctx, c.insertOrIgnore(into), b.Step, inbox.Group, inbox.Topic, b.State, detail)
+	count, err := c.change(ctx, Statement{c.insertOrIgnore(into), []any{b.Step, inbox.Group, inbox.Topic, b.State, detail}}, "")
 	return count == 1, err
 }
 
 // MoveBarrier reports false, and changes nothing, unless the step is in the state from.
 func (c Conn) MoveBarrier(ctx context.Context, step, from, to string) (bool, error) {
-	count, err := c.exec(ctx, "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = ?", to, step, from)
+	update := "UPDATE tallymq_barrier SET state = ? WHERE step_id = ? AND state = " + c.boundValue("text")
+	count, err := c.change(ctx, Statement{update, []any{to, step, from}}, "")
 	return count == 1, err
 }
 
@@ -42,10 +43,18 @@ func (c Conn) StoreResult(ctx context.Context, step, result string) error {
 	return c.run(ctx, "UPDATE tallymq_barrier SET detail = ? WHERE step_id = ?", detail, step)
 }
 
-// ReadBarrier returns a step's barrier, if it has one.
+// ReadBarrier returns a step's barrier, if it has one. No handler follows it, so it leaves the Bound in place.
 func (c Conn) ReadBarrier(ctx context.Context, step string) (b Barrier, found bool, err error) {
 	// Without a lock, MySQL may read an older snapshot.
-	rows, err := c.query(ctx, "SELECT state, detail FROM tallymq_barrier WHERE step_id = ?"+c.forUpdate(), step)
+	read := "SELECT state, detail FROM tallymq_barrier WHERE step_id = ?"
+	if c.isBound(PostgreSQL) {
+		read += " AND " + c.Bound.postgresBound() + " IS NOT NULL"
+	}
+	var rows [][]string
+	err = c.Bounded(ctx, func() (err error) {
+		rows, err = c.query(ctx, c.boundPrefix()+read+c.forUpdate(), step)
+		return err
+	})
 	if err != nil {
 		return b, false, err
 	}

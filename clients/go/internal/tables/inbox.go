@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // Inbox is the part of the inbox that belongs to one consumer group and topic.
@@ -33,15 +34,18 @@ const (
 // Claim inserts the rows of one message. If all are new, it then locks the key, unless that has no fencing token. For a
 // duplicate, it makes COMMIT wait until a synchronous replica has the earlier row, and so its effect.
 //
-// On MySQL, IsBelowWatermark must follow the handler.
-func (c Conn) Claim(ctx context.Context, inbox Inbox, rows []InboxRow, key KeyLock) (Claim, error) {
+// It needs a Bound, and may return ErrBlocked. On MySQL, IsBelowWatermark must follow the handler.
+func (c Conn) Claim(ctx context.Context, inbox Inbox, rows []InboxRow, key KeyLock) (found Claim, err error) {
 	claim := c.claimInSteps
 	if c.Dialect == PostgreSQL && key.Token != 0 {
 		claim = c.claimAtOnce
 	}
-	found, err := claim(ctx, inbox, rows, key)
+	err = c.Bounded(ctx, func() (err error) {
+		found, err = claim(ctx, inbox, rows, key)
+		return err
+	})
 	if err == nil && found == Duplicate {
-		err = c.replicateInbox(ctx, inbox, rows[0])
+		err = c.unbound().replicateInbox(ctx, inbox, rows[0])
 	}
 	return found, err
 }
@@ -66,11 +70,11 @@ func (c Conn) claimAtOnce(ctx context.Context, inbox Inbox, rows []InboxRow, key
 	upsert := c.keyUpsert(inbox, key, "SELECT ?, ?, ?, ?, ?, ? WHERE (SELECT count(*) FROM claimed) = "+strconv.Itoa(len(rows)))
 	claim := Statement{
 		SQL: "WITH claimed AS (" + insert.SQL + " RETURNING 1), locked AS (" + upsert.SQL + " RETURNING token) " +
-			"SELECT (SELECT token FROM locked), " + isolation + ", " + postgresMarkCall,
+			"SELECT (SELECT token FROM locked), " + isolation + ", " + postgresMarkCall + string(c.Keepalives),
 		Args: slices.Concat(insert.Args, upsert.Args),
 	}
 	// This is a statement of its own, because its snapshot must be later than the lock. At SERIALIZABLE it reads nothing.
-	read := selectHighest(inbox, key)
+	read := selectHighest(inbox, key, ", "+postgresRestore)
 	read.SQL += " AND " + isolation + " <> 'serializable'"
 	results, err := c.queryAll(ctx, claim, read)
 	if err != nil {
@@ -99,8 +103,7 @@ func (c Conn) replicateInbox(ctx context.Context, inbox Inbox, unused InboxRow) 
 }
 
 func (c Conn) insertInbox(ctx context.Context, inbox Inbox, rows ...InboxRow) (int64, error) {
-	insert := c.inboxInsert(inbox, rows)
-	return c.exec(ctx, insert.SQL, insert.Args...)
+	return c.change(ctx, c.inboxInsert(inbox, rows), string(c.Keepalives))
 }
 
 func (c Conn) inboxInsert(inbox Inbox, rows []InboxRow) Statement {
@@ -111,7 +114,7 @@ func (c Conn) inboxInsert(inbox Inbox, rows []InboxRow) Statement {
 		args = append(args, inbox.Group, row.ID, inbox.Topic, row.Queue, row.Offset, row.CreatedMs)
 	}
 	into := "tallymq_inbox (consumer_group, message_id, topic, queue, queue_offset, created_ms) VALUES " +
-		repeat("(?, ?, ?, ?, ?, ?)", len(rows))
+		"(?, ?, ?, ?, ?, " + c.boundValue("bigint") + ")" + strings.Repeat(", (?, ?, ?, ?, ?, ?)", len(rows)-1)
 	return Statement{c.insertOrIgnore(into), args}
 }
 

@@ -50,7 +50,7 @@ func (c Conn) RecordToken(ctx context.Context, inbox Inbox, key KeyLock) error {
 // keyUpsert returns the statement of RecordToken. The source of its row has six parameters.
 func (c Conn) keyUpsert(inbox Inbox, key KeyLock, source string) Statement {
 	const onConflict = " ON CONFLICT (consumer_group, topic, turn) DO UPDATE SET "
-	sql := "INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms) " + source
+	sql := c.boundPrefix() + "INSERT INTO tallymq_turn (consumer_group, topic, turn, queue, token, changed_ms) " + source
 	switch c.Dialect {
 	case PostgreSQL:
 		sql += onConflict + "token = GREATEST(tallymq_turn.token, excluded.token), changed_ms = CASE WHEN " +
@@ -66,13 +66,13 @@ func (c Conn) keyUpsert(inbox Inbox, key KeyLock, source string) Statement {
 	return Statement{sql, []any{inbox.Group, inbox.Topic, key.Name, key.Queue, key.Token, key.ChangedMs}}
 }
 
-// selectHighest returns the query for the higher of a key's token and its queue's watermark.
+// selectHighest returns the query for the higher of a key's token and its queue's watermark, and for further columns.
 //
 // At REPEATABLE READ, the snapshot may be older than a cleanup. It then has the old watermark, but also the key's
 // deleted row, beside the one that the upsert has inserted.
-func selectHighest(inbox Inbox, key KeyLock) Statement {
+func selectHighest(inbox Inbox, key KeyLock, columns string) Statement {
 	return Statement{
-		SQL:  "SELECT max(token) FROM tallymq_turn WHERE " + ofInbox + " AND turn IN (?, ?)",
+		SQL:  "SELECT max(token)" + columns + " FROM tallymq_turn WHERE " + ofInbox + " AND turn IN (?, ?)",
 		Args: []any{inbox.Group, inbox.Topic, key.Name, watermarkName(key.Queue)},
 	}
 }
@@ -84,7 +84,7 @@ func (c Conn) lockKey(ctx context.Context, inbox Inbox, key KeyLock) (int64, err
 	if err != nil || isWritten {
 		return 0, err
 	}
-	read := selectHighest(inbox, key)
+	read := selectHighest(inbox, key, "")
 	if c.Dialect == MySQL {
 		// The row is locked already, so FOR UPDATE only bypasses the snapshot.
 		read = Statement{selectToken + c.forUpdate(), []any{inbox.Group, inbox.Topic, key.Name}}
@@ -116,13 +116,13 @@ func (c Conn) tryRecordToken(ctx context.Context, inbox Inbox, key KeyLock) (boo
 // watermarkByUpsert reads the watermark at PostgreSQL's SERIALIZABLE.
 //
 // A SELECT would take a predicate lock on an index page, so handlers of unrelated keys would abort one another. An
-// upsert takes none. It is rolled back at once, which releases the watermark's row lock.
+// upsert takes none. It is rolled back at once, which releases the watermark's row lock and undoes the Bound.
 func (c Conn) watermarkByUpsert(ctx context.Context, inbox Inbox, key KeyLock) (int64, error) {
 	if err := c.run(ctx, "SAVEPOINT tallymq_floor"); err != nil {
 		return 0, err
 	}
 	watermark := KeyLock{Name: watermarkName(key.Queue), Queue: key.Queue, ChangedMs: key.ChangedMs}
-	upsert := c.keyUpsert(inbox, watermark, keyValues)
+	upsert := c.keyUpsert(inbox, watermark, "VALUES (?, ?, ?, ?, ?, "+c.boundValue("bigint")+")")
 	row, err := c.row(ctx, upsert.SQL+" RETURNING token", upsert.Args...)
 	if err != nil {
 		return 0, err
@@ -140,36 +140,22 @@ func (c Conn) IsBelowWatermark(ctx context.Context, inbox Inbox, queue, token in
 	return isBelow, explainUnusable(ctx, err)
 }
 
-// CleanKeyLocks scans IDsMax rows that follow after, and deletes those that have not changed since beforeMs. It
-// returns the start of the next page, or "" after the last one.
-func (c Conn) CleanKeyLocks(ctx context.Context, inbox Inbox, after string, beforeMs int64) (string, error) {
-	page, err := c.query(ctx, "SELECT turn, queue, token, changed_ms FROM tallymq_turn WHERE "+ofInbox+
-		" AND turn > ? AND turn < ? ORDER BY turn LIMIT ?", inbox.Group, inbox.Topic, after, watermarkPrefix, int64(IDsMax))
-	if err != nil {
-		return after, err
-	}
-	var old []string
+// deleteKeyLocks merges old rows into the watermarks of their queues, and deletes them.
+func (c Conn) deleteKeyLocks(ctx context.Context, inbox Inbox, old []KeyLock, beforeMs int64) error {
+	var names []string
 	watermarks := map[int64]int64{}
-	for _, row := range page {
-		if queue := number(row[1]); number(row[3]) < beforeMs {
-			old = append(old, row[0])
-			watermarks[queue] = max(watermarks[queue], number(row[2]))
-		}
+	for _, key := range old {
+		names = append(names, key.Name)
+		watermarks[key.Queue] = max(watermarks[key.Queue], key.Token)
 	}
 	// The watermarks are raised first, so that a handler that waits for a deleted row sees them.
 	for _, queue := range slices.Sorted(maps.Keys(watermarks)) {
 		watermark := KeyLock{Name: watermarkName(queue), Queue: queue, Token: watermarks[queue], ChangedMs: beforeMs}
 		if err := c.RecordToken(ctx, inbox, watermark); err != nil {
-			return after, err
+			return err
 		}
 	}
-	if len(old) > 0 {
-		// The age is tested again, because a row may have changed since the scan.
-		err = c.run(ctx, c.deleteByKey("tallymq_turn")+" WHERE "+ofInbox+" AND changed_ms < ? AND turn IN ("+
-			repeat("?", len(old))+")", withIDs(old, inbox.Group, inbox.Topic, beforeMs)...)
-	}
-	if len(page) < IDsMax {
-		return "", err
-	}
-	return page[IDsMax-1][0], err
+	// The age is tested again, because a row may have changed since the scan.
+	return c.run(ctx, c.deleteByKey("tallymq_turn")+" WHERE "+ofInbox+" AND changed_ms < ? AND turn IN ("+
+		repeat("?", len(names))+")", withIDs(names, inbox.Group, inbox.Topic, beforeMs)...)
 }

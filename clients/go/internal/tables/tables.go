@@ -102,6 +102,9 @@ type Driver[Tx any] interface {
 type Conn struct {
 	Dialect Dialect
 	Querier Querier
+	// Only a handler's transaction has these. Claim applies the Keepalives.
+	Bound      Bound
+	Keepalives Keepalives
 }
 
 func (c Conn) exec(ctx context.Context, sql string, args ...any) (int64, error) {
