@@ -121,6 +121,7 @@ type Client struct {
 	// sessionRefusal is why the broker last refused a session, until one opens.
 	sessionRefusal atomic.Pointer[Error]
 	turns          *turns
+	readOnly       readOnlySpell
 	loops          failingLoops
 	replies        awaitedReplies
 	parts          sync.Map // a set of healthReporter

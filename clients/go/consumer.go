@@ -293,6 +293,9 @@ func (k *consumer) process(w *work) {
 			return
 		}
 		sleep(k.stopping, backoff(retries+3, outagePauseMax))
+		if retries >= quickRetries && tables.IsReadOnly(result) {
+			k.client.readOnly.awaitTurn(k.stopping)
+		}
 	}
 }
 

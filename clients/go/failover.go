@@ -26,8 +26,10 @@ const (
 	// slowLinkRate is the bytes per second of the slowest link on which an upload is not mistaken for silence.
 	slowLinkRate = 64 << 10
 	// The pause between two searches for a server that knows a leader begins at searchPauseMin, and doubles.
-	searchPauseMin = 250 * time.Millisecond
+	searchPauseMin = time.Second
 	searchPauseMax = 8 * time.Second
+	// searchTries is the most new connections of one search. A balancer may choose the same server again.
+	searchTries = 3
 )
 
 // doubt has the connection to an address examined if it is quiet.
@@ -150,7 +152,11 @@ func (b *broker) leaveIfCutOff(address string) {
 	}
 	b.search.isRunning = true
 	b.client.background(func() {
-		b.tryAnotherServer(conn)
+		for range searchTries {
+			if b.tryAnotherServer(conn) {
+				break
+			}
+		}
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		pause := min(max(2*b.search.pause, searchPauseMin), searchPauseMax)
@@ -158,11 +164,12 @@ func (b *broker) leaveIfCutOff(address string) {
 	})
 }
 
-// tryAnotherServer replaces a connection if a new one to the same address leads to a server that knows a leader.
-func (b *broker) tryAnotherServer(conn *connection) {
+// tryAnotherServer replaces a connection if a new one to the same address leads to a server that knows a leader. It
+// reports whether it has done so.
+func (b *broker) tryAnotherServer(conn *connection) bool {
 	next, err := b.client.newConnection(conn.address, conn.dialer)
 	if err != nil {
-		return
+		return false
 	}
 	ctx, cancel := context.WithTimeout(conn.open, probeTimeout)
 	defer cancel()
@@ -170,11 +177,12 @@ func (b *broker) tryAnotherServer(conn *connection) {
 	if ctx, err = b.withMetadata(ctx, target{}); err == nil {
 		err = next.Invoke(ctx, pb.Messaging_Route_FullMethodName, &pb.RouteRequest{}, &route)
 	}
-	if err == nil && namesLeader(&route) {
-		b.replace(conn, next, "the old one leads to a server that knows no leader")
-	} else {
+	if err != nil || !namesLeader(&route) {
 		next.close()
+		return false
 	}
+	b.replace(conn, next, "the old one leads to a server that knows no leader")
+	return true
 }
 
 func namesLeader(route *pb.RouteReply) bool {

@@ -156,6 +156,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, bound tables.Bound, i
 		discardIfReadOnly(t.inner, err)
 		return &outage{cause: explain(err)}
 	}
+	in.store.client.readOnly.end()
 	if err != nil || claim != tables.New {
 		return err
 	}

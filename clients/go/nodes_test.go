@@ -1,7 +1,6 @@
 package tallymq
 
 import (
-	"net"
 	"testing"
 
 	"google.golang.org/grpc"
@@ -10,10 +9,7 @@ import (
 
 // The race detector judges this test.
 func TestAProbeDoesNotRaceWithTheFirstConnectionAttempt(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := listen(t)
 	server := grpc.NewServer()
 	go server.Serve(listener)
 	defer server.Stop()

@@ -158,7 +158,7 @@ func (b *broker) poll(ctx context.Context) {
 		b.learn(reply, entry)
 		b.offerWatch(reply, entry)
 	}
-	if err == nil || statusError(err).Code != "" && statusError(err).retryable {
+	if err == nil || statusError(err).Code != "" && statusError(err).suggestsOutage() {
 		b.leaveIfCutOff(b.entry)
 	}
 	b.mu.Unlock()

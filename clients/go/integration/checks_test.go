@@ -201,6 +201,34 @@ func TestPrepareAndCheckFunction(t *testing.T) {
 	equal(t, w.delivered(client), []string{"held", "checked"})
 }
 
+func TestSuccessorAnswersChecksWithoutSending(t *testing.T) {
+	w := newWorld(t)
+	answering := func(decision tallymq.Decision) *tallymq.Client {
+		return w.client(tallymq.Config{Check: func(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) {
+			return decision, nil
+		}})
+	}
+	predecessor := answering(tallymq.Undecided)
+	must(t, errorOf(predecessor.Prepare(w.ctx, w.message("k", "left"))))
+	w.waitForLog("call Client.AnswerChecks")
+	must(t, predecessor.Close(w.ctx))
+	wantError(t, predecessor.AnswerChecks(), tallymq.ErrClosed)
+	wantText(t, w.client(tallymq.Config{}).AnswerChecks(), "needs Config.Service and Config.Check")
+
+	successor := answering(tallymq.Commit)
+	must(t, successor.AnswerChecks())
+	equal(t, w.delivered(successor), []string{"left"})
+	equal(t, w.countLogs("call Client.AnswerChecks"), 1)
+}
+
+func TestIdleClientWithCheckFunctionWarns(t *testing.T) {
+	w := newWorld(t)
+	w.client(tallymq.Config{Check: func(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) {
+		return tallymq.Undecided, nil
+	}})
+	w.waitForLog("call Client.AnswerChecks")
+}
+
 // TestAloneReadOnlyServer changes a setting of the whole server.
 func TestAloneReadOnlyServer(t *testing.T) {
 	forDrivers(t, []string{"mysql"}, func(d *database) {

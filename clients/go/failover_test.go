@@ -1,0 +1,103 @@
+package tallymq
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/health"
+	"google.golang.org/grpc/health/grpc_health_v1"
+)
+
+func listen(t *testing.T) net.Listener {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { listener.Close() })
+	return listener
+}
+
+// forgetfulListener drops what the server writes to its first sockets, as many as forgotten says.
+type forgetfulListener struct {
+	net.Listener
+	accepted, forgotten atomic.Int64
+}
+
+func (l *forgetfulListener) Accept() (net.Conn, error) {
+	socket, err := l.Listener.Accept()
+	return forgetfulSocket{socket, l, l.accepted.Add(1)}, err
+}
+
+type forgetfulSocket struct {
+	net.Conn
+	listener *forgetfulListener
+	number   int64
+}
+
+func (s forgetfulSocket) Write(data []byte) (int, error) {
+	if s.number <= s.listener.forgotten.Load() {
+		return len(data), nil
+	}
+	return s.Conn.Write(data)
+}
+
+// connectTo starts a server with a health service, and returns a ready connection to it.
+func connectTo(t *testing.T, listener net.Listener, options ...grpc.ServerOption) (*broker, *connection) {
+	server := grpc.NewServer(options...)
+	grpc_health_v1.RegisterHealthServer(server, health.NewServer())
+	go server.Serve(listener)
+	t.Cleanup(server.Stop)
+	address := listener.Addr().String()
+	b := newBroker(&Client{alive: t.Context(), log: slog.New(slog.DiscardHandler), config: Config{Nodes: []string{address}}})
+	t.Cleanup(b.close)
+	conn, err := b.conn(address)
+	if err != nil || !b.awaitConnection(address, time.Minute) {
+		t.Fatal("no connection: ", err)
+	}
+	return b, conn
+}
+
+// examineWhileOpen repeats an examination, since the last bytes of the handshake can end the first.
+func examineWhileOpen(b *broker, conn *connection, isDone func() bool) {
+	for deadline := time.Now().Add(time.Minute); conn.open.Err() == nil && !isDone() && time.Now().Before(deadline); {
+		b.examine(conn)
+	}
+}
+
+func TestASilentConnectionIsReplacedEvenIfItsFirstSuccessorIsSilentToo(t *testing.T) {
+	t.Parallel()
+	listener := &forgetfulListener{Listener: listen(t)}
+	b, old := connectTo(t, listener)
+	listener.forgotten.Store(2)
+	examineWhileOpen(b, old, func() bool { return false })
+	next, _ := b.conn(old.address)
+	if next == old || !next.checkHealth(t.Context()) {
+		t.Error("the connection was not replaced by one that works")
+	}
+}
+
+func TestTheConnectionToABusyServerStays(t *testing.T) {
+	t.Parallel()
+	listener := &forgetfulListener{Listener: listen(t)}
+	// The server answers no call until the client has given up its first successor.
+	isBusy := func() bool { return listener.accepted.Load() < 3 }
+	b, old := connectTo(t, listener, grpc.StaticStreamWindowSize(1<<20), grpc.UnaryInterceptor(
+		func(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+			if isBusy() {
+				for isBusy() && sleep(ctx, time.Millisecond) {
+				}
+				return handle(ctx, request)
+			}
+			<-ctx.Done() // Calls are answered in their order, and the test ends before these.
+			return nil, ctx.Err()
+		}))
+	examineWhileOpen(b, old, func() bool { return !isBusy() })
+	if next, _ := b.conn(old.address); next != old || isBusy() {
+		t.Error("the connection was replaced, or no successor was tried")
+	}
+}
