@@ -10,7 +10,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
 
 from tallymq._base.clock import monotonic
@@ -73,9 +73,12 @@ class BlockedMessages:
         self._warn_time = 0.0
         self._warned_sessions: set[int] = set()
 
-    @contextmanager
-    def trying(self, bound: Bound, works: Sequence[Work]) -> Iterator[None]:
+    def trying(self, bound: Bound, works: Sequence[Work]) -> AbstractContextManager[None]:
         """Surround a call of the handler. If it raises Blocked for one message, set that error's delay."""
+        return nullcontext() if self._spec.source is None else self._trying(bound, works)
+
+    @contextmanager
+    def _trying(self, bound: Bound, works: Sequence[Work]) -> Iterator[None]:
         began = monotonic()
         if any(work.suspect or work.message.attempt > 1 for work in works):
             self._wary_until = began + WARY_S

@@ -381,6 +381,7 @@ class Registry(ABC):
         The function takes a `HalfMessage` and returns a `Decision`. It is needed only when no marker row records the
         outcome. It decides all of the topic's half messages, except those of a client that uses the outbox.
         A transaction with one decision for several topics is checked under the topic of its first message.
+        Call start() or run() afterwards, so that checks are answered before the client's first send.
 
         Args:
             topic: The topic whose half messages the function decides.
