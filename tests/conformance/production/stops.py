@@ -32,7 +32,9 @@ def a_stop_ends_while_new_connections_to_the_database_hang(rig: Rig) -> None:
     rig.broker.send_together([f"waiting-{number}" for number in range(8)])
     rig.wait_for("refused connections", lambda: link.refusals >= 2)
     link.go_silent()
-    rig.wait_for("a connection that hangs", lambda: link.silenced_count)
+    accepted = link.proxy.accepted
+    # A client of MySQL sends nothing until the server has greeted it.
+    rig.wait_for("a connection that hangs", lambda: link.silenced_count or link.proxy.accepted > accepted)
     stop_in_time(rig)
 
 
