@@ -112,7 +112,7 @@ def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path)
 
 
 @pytest.mark.soak
-def test_long_waits_are_named(cluster):
+def test_a_silent_address_is_left_and_a_stuck_runner_is_named(cluster):
     with Postgres() as server:
         assert_junit_passes(java.BOOT_4, "LongWaits", cluster, server)
 

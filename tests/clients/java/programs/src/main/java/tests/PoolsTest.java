@@ -204,8 +204,7 @@ class PoolsTest {
     @ParameterizedTest
     @ValueSource(strings = {
         "preferQueryMode=simple",
-        "autosave=always&cleanupSavepoints=true&prepareThreshold=1&defaultRowFetchSize=1",
-        "autosave=always&cleanupSavepoints=true&options=-c%20default_transaction_isolation=serializable"
+        "autosave=always&cleanupSavepoints=true&prepareThreshold=1&defaultRowFetchSize=1"
     })
     void joinedStatementsWorkWithTheDriversOptions(String options) throws Exception {
         assumeTrue(App.ON_POSTGRES);
@@ -215,6 +214,13 @@ class PoolsTest {
             app.send(app.message("C"));
             assertThat(app.drain()).isEqualTo("ABC");
         }
+    }
+
+    /** At that level, the library reads a queue's watermark inside a savepoint. */
+    @Test
+    void autosaveWorksAtSerializable() throws Exception {
+        joinedStatementsWorkWithTheDriversOptions(
+                "autosave=always&cleanupSavepoints=true&options=-c%20default_transaction_isolation=serializable");
     }
 
     @Test
