@@ -10,6 +10,7 @@ from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
 
+from tallymq.proto.config_text import trimmed
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
 from tallymq.service.bootstrap.files import SETTINGS_FILE, DirectoryUnusable, check_not_half_joined
@@ -17,7 +18,6 @@ from tallymq.service.bootstrap.first_start import FirstStart, token_beside
 from tallymq.service.bootstrap.joining import JoinArguments, check_join, join, parse_join_arguments
 from tallymq.service.config.loading import FEATURE_SETTINGS, SETTINGS, canonical_key, is_gateway, is_set, load
 from tallymq.service.config.settings import ServerSettings, SettingsError
-from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import BadValue, read_path
 from tallymq.service.server import gateway_program
 from tallymq.service.server.local_cluster import check_not_local_cluster

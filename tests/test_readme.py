@@ -93,7 +93,7 @@ def test_the_curl_lines_create_a_topic_and_publish(cluster, tmp_path):
 
 def test_the_tutorials_topic_is_granted_by_the_runbook_and_consumed_by_no_example():
     (topic,) = set(re.findall(r'declare_topic\("(\w+)"', (ROOT / "docs" / "tutorial.md").read_text("utf-8")))
-    assert f"--topic {topic} " in (ROOT / "docs/runbooks/deployment.md").read_text("utf-8")
+    assert f'topic = "{topic}"' in (ROOT / "docs/runbooks/deployment.md").read_text("utf-8")
     later = [*ROOT.glob("docs/guides/*.md"), *ROOT.glob("examples/**/*.py")]
     assert [path.name for path in later if topic in path.read_text("utf-8")] == []
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
@@ -86,6 +86,14 @@ class ExtendedAdmin(Admin):
                 return error
 
         return await asyncio.gather(*map(decide, ids))
+
+    @operation
+    async def add_hashed_key(
+        self, name: str, key_id: str, sha256: str, *, is_new_user: bool, expires_after: timedelta | None
+    ) -> None:
+        """Store a key of which only the hash is known."""
+        kind = pb.CreateUserRequest if is_new_user else pb.AddUserKeyRequest
+        await self._store_key(kind(name=name, key_id=key_id, secret_sha256=sha256), expires_after, None)
 
     @operation
     async def change_group(self, name: str, changes: Mapping[str, Any], *, create: bool) -> GroupStatus:

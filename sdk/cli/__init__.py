@@ -15,6 +15,7 @@ Each noun is a module. Its helpers follow it in parentheses.
 - The cluster: `cluster` (`cluster_init`, `machines`), `node` (`node_changes`, `node_folder`), `shard` (`scaling`),
   `operation`, `connection`, `backup` and `mirror`.
 - Security: `auth`, `user`, `acl`, `tenant`, `audit` and `certs` (`authority`).
+- Topics, groups and users from files: `apply`.
 - Other protocols: `mqtt` and `webhook`.
 - Sizing: `bench` (`bench_nodes`, `bench_processes`), and `capacity` for `tallymq plan`.
 - The command line itself: `context` (`context_file`), `completion` and `explain`.

@@ -70,7 +70,8 @@ def resources_of(options: dict[str, Any]) -> list[tuple[str, str]]:
     return found
 
 
-def _grants_of(roles: Sequence[str], permissions: Sequence[str], options: dict[str, Any]) -> list[Grant]:
+def grants_of(roles: Sequence[str], permissions: Sequence[str], options: dict[str, Any]) -> list[Grant]:
+    """Return the grants that the options of `acl grant` name. Raises a usage error."""
     if not roles and not permissions:
         raise click.UsageError("Pass --role or --permission.")
     grants = []
@@ -83,9 +84,9 @@ def _grants_of(roles: Sequence[str], permissions: Sequence[str], options: dict[s
     return grants
 
 
-def _print_grants(run: Run, users: Iterable[User]) -> None:
+def _print_grants(run: Run, users: Iterable[User], empty_text: str = "No grants.") -> None:
     items = [{"principal": each.name, **item_of(grant)} for each in users for grant in each.grants]
-    run.printer.list(items, (Column("PRINCIPAL", "principal"), *GRANT_COLUMNS), "No grants.")
+    run.printer.list(items, (Column("PRINCIPAL", "principal"), *GRANT_COLUMNS), empty_text)
 
 
 @click.group(cls=Group, examples=("tallymq acl grant billing --role producer --topic invoices", "tallymq acl list"))
@@ -106,7 +107,7 @@ def acl() -> None:
 @pass_run
 def grant(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Add grants to NAME: a user, a certificate's common name or jwt:SUBJECT. Print all its grants."""
-    grants = _grants_of(roles, permissions, options)
+    grants = grants_of(roles, permissions, options)
     user = run.writer.add_grants(name, grants)
     _print_grants(run, [user])
     if not user.keys and not name.startswith("jwt:"):
@@ -120,7 +121,7 @@ def grant(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[st
 @pass_run
 def revoke(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[str], **options: Any) -> None:  # noqa: ANN401
     """Remove grants from NAME, and end the streams that needed them. Print the grants that remain."""
-    grants = _grants_of(roles, permissions, options)
+    grants = grants_of(roles, permissions, options)
     _print_grants(run, [run.writer.remove_grants(name, grants)])
 
 
@@ -129,4 +130,9 @@ def revoke(run: Run, /, name: str, roles: Sequence[str], permissions: Sequence[s
 @pass_run
 def list_grants(run: Run, name: str | None) -> None:
     """List the grants of NAME, or of everyone whom you may manage."""
-    _print_grants(run, run.reader.list_users() if name is None else [run.reader.describe_user(name)])
+    users = run.reader.list_users() if name is None else [run.reader.describe_user(name)]
+    # While authorization is on, the cluster has an administrator. So an empty list means that it is hidden.
+    if users or run.reader.auth_status().mode == "off":
+        _print_grants(run, users)
+    else:
+        _print_grants(run, users, "You may not see any grants: that needs `administer` on the cluster or a tenant.")

@@ -100,6 +100,12 @@ class Run:
         cluster: str = self._options.get("cluster", "")
         return cluster
 
+    def expect_cluster(self, name: str) -> None:
+        """Let only this cluster answer. Call it before the first request. Raises Failure if another is expected."""
+        if self.cluster not in ("", name):
+            raise Failure(Exit.USAGE, f"This is meant for cluster {name}, but the options name {self.cluster}.")
+        self._options["cluster"] = name
+
     @property
     def forwarding(self) -> Forwarding:
         """Whether the servers forward calls to other nodes."""

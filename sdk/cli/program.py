@@ -14,6 +14,7 @@ from click.shell_completion import shell_complete
 
 from tallymq.cli import node_changes, scaling  # noqa: F401 - they add commands to `node` and `shard`
 from tallymq.cli.acl import acl
+from tallymq.cli.apply.command import apply
 from tallymq.cli.audit import audit
 from tallymq.cli.auth import auth
 from tallymq.cli.backup import backup
@@ -76,7 +77,7 @@ click.version_option(package_name=PROGRAM, message="%(package)s %(version)s", he
 NOUNS = (
     topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
     completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay, sink,
-    inbox, reconcile, doctor, saga, connection, mqtt,
+    inbox, reconcile, doctor, saga, connection, mqtt, apply,
 )  # fmt: skip
 for noun in NOUNS:
     root.add_command(noun)

@@ -184,6 +184,9 @@ def create(
                     asked["queue_count"] = 1 if priority else QUEUES_DEFAULT
                 if differences := _differences(found, asked):
                     failure.message = f"Topic {name} exists with other settings: {differences}."
+                is_same_kind = not _differences(found, {"order": order, "priority": priority})
+                if is_same_kind and found.queue_count < (queues or 0):
+                    failure.hint = f"To add queues, run `tallymq topic update {name} --queues {queues}`."
         raise
     if differences := _differences(made, asked):
         run.printer.say(f"Topic {name} already exists and was not changed: {differences}.")

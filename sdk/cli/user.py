@@ -2,17 +2,26 @@
 
 from __future__ import annotations
 
+import os
 import time
+from functools import partial
+from pathlib import Path
 
 import click
 
+from tallymq._base.credential import CredentialSource
 from tallymq._cluster.credentials import expiry_texts
 from tallymq.admin import AccessKey, User
 from tallymq.cli import printer
 from tallymq.cli.command import Group, Run, delete_each, names_to_delete, pass_run
+from tallymq.cli.exits import Exit
+from tallymq.cli.failure import Failure, usage_errors
 from tallymq.cli.printer import Column, item_of
 from tallymq.cli.values import duration, length, valid_text
+from tallymq.proto.access_keys import KEY_ID, digest_of
 
+HASH_MARK = ":sha256:"
+"""Between a key's id and its hash. A secret has the same form as a hash, and must not be mistaken for one."""
 NEW_KEY_COLUMNS = (Column("User", "name"), Column("Access key", "access_key"))
 USER_COLUMNS = (
     Column("NAME", "name"),
@@ -156,6 +165,35 @@ def add_key(run: Run, name: str, signing: bool, expires_ms: int | None) -> None:
     """Give a user a second access key, and print it once. Both work until one is deleted or expires."""
     run.writer.add_user_key(name, key := _new_key(run, signing), signing=signing, expires_after=length(expires_ms))
     print_key(run, name, key)
+
+
+@user.command("make-key", examples=("tallymq user make-key billing.key",))
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@pass_run
+def make_key(run: Run, file: Path) -> None:
+    """Write a new access key to FILE, and print its hash for `tallymq apply`. No server is asked.
+
+    If FILE exists, it is kept, and the hash of its key is printed.
+    """
+    is_new = not file.exists()
+    if is_new:
+        _write_new(file, f"{AccessKey.generate().credential}\n")
+    with usage_errors():
+        key_id, _, secret = CredentialSource(file=file).read().partition(":")
+    if not KEY_ID.fullmatch(key_id):
+        raise Failure(Exit.USAGE, f"{file} exists, and holds no access key.")
+    hashed = f"{key_id}{HASH_MARK}{digest_of(secret).hex()}"
+    run.printer.entry({"key_id": key_id, "hash": hashed, "created": is_new}, hashed)
+    if is_new:
+        run.printer.say(f"{file} has the secret: give it to the service, and keep it out of git.")
+
+
+def _write_new(file: Path, content: str) -> None:
+    try:
+        with open(file, "x", encoding="utf-8", opener=partial(os.open, mode=0o600)) as stream:
+            stream.write(content)
+    except OSError as error:
+        raise Failure(Exit.FAILURE, f"{file} cannot be written: {error.strerror}.") from None
 
 
 @user.command("delete-key", examples=("tallymq user delete-key billing TMQ4ZJ6W2XKQ7RB3MNA",))

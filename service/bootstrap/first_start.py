@@ -10,6 +10,7 @@ import os
 import socket
 from pathlib import Path
 
+from tallymq.proto.config_text import trimmed
 from tallymq.proto.node_setup import TOKEN_FILE
 from tallymq.raftlog.storage.disk import synchronize_folder
 from tallymq.service.auth.tokens import Token, TokenUnreadable, parse
@@ -18,7 +19,6 @@ from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles, wri
 from tallymq.service.bootstrap.joining import check_client_files, redeem
 from tallymq.service.config.addresses import reached_at
 from tallymq.service.config.settings import ServerSettings, SettingsError
-from tallymq.service.config.text import trimmed
 
 
 def token_beside(config: Path | None) -> Path | None:

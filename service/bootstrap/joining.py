@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallymq.proto import admin_pb2, certificates
+from tallymq.proto.config_text import trimmed
 from tallymq.raftlog.storage.data_directory import FORMAT_VERSION, PARTIAL_REPLICATION_FORMAT_VERSION
 from tallymq.raftlog.storage.epoch_file import EpochRecord, write_epoch
 from tallymq.service.auth.authority import UNREADABLE, find_pinned, is_issued_by
@@ -30,7 +31,6 @@ from tallymq.service.bootstrap.files import DirectoryUnusable, JoiningFiles
 from tallymq.service.config.addresses import ANYWHERE, client_keys, http_keys, is_loopback, reached_at
 from tallymq.service.config.loading import SETTINGS, load
 from tallymq.service.config.settings import AGREED, Address, MemberSetting, ServerSettings, SettingsError
-from tallymq.service.config.text import trimmed
 from tallymq.service.config.values import BadValue, parse_address, parse_value, read_addresses, unreadable
 from tallymq.service.version import VERSION
 from tallymq.txn.model.types import STATE_MACHINE_VERSION

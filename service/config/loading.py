@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 import socket
-import tomllib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from difflib import get_close_matches
@@ -16,6 +15,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from tallymq.proto.config_text import plain_key, read_toml
+from tallymq.proto.parsing import ParseError
 from tallymq.service.config.addresses import (
     client_keys,
     http_keys,
@@ -34,14 +35,12 @@ from tallymq.service.config.settings import (
     Setting,
     SettingsError,
 )
-from tallymq.service.config.text import encoding_of, plain_key, plain_toml
 from tallymq.service.config.values import MEMBER_KEYS, BadValue, is_in_use_literally, parse_value, unreadable
 from tallymq.service.features import FEATURES
 
 FEATURE_SETTINGS = tuple(setting for feature in FEATURES for setting in feature.settings)
 SETTINGS = CORE_SETTINGS + FEATURE_SETTINGS
 PREFIX = "TALLYMQ_"
-FILE_BYTES_MAX = 1 << 20
 
 _BY_KEY = {setting.key: setting for setting in SETTINGS}
 _SERVICE_VARIABLE = re.compile(r".*_(SERVICE_(HOST|PORT(_\w+)?)|PORT_[0-9]+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)")
@@ -163,30 +162,10 @@ def _gateway_name(listen: Address) -> str:
 
 def read_document(file: Path) -> tuple[dict[str, Any], str]:
     """Return the content of a TOML file, and its text. Raises SettingsError."""
-    text = plain_toml(_read_text(file))
     try:
-        # Floats stay text: as a float, 1.000 could not be told from 1.
-        return tomllib.loads(text, parse_float=str), text
-    except tomllib.TOMLDecodeError as error:
-        raise SettingsError(f"{file}, {_syntax(str(error), text)}") from None
-    except (ValueError, RecursionError):
-        raise SettingsError(f"{file}: a value is too long or too deeply nested") from None
-
-
-def _read_text(file: Path) -> str:
-    try:
-        with file.open("rb") as opened:
-            content = opened.read(FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise SettingsError(f"cannot read {file}: {error.strerror}") from None
-    if len(content) > FILE_BYTES_MAX:
-        raise SettingsError(f"{file} is larger than {FILE_BYTES_MAX >> 20} MiB: it is not a configuration file")
-    encoding = encoding_of(content)
-    try:
-        return content.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = content[: error.start].decode(encoding, "replace").count("\n") + 1
-        raise SettingsError(f"{file}, line {line}: not {encoding.upper()}: {error.reason}; save it as UTF-8") from None
+        return read_toml(file)
+    except ParseError as error:
+        raise SettingsError(str(error)) from None
 
 
 def _from_file(file: Path) -> dict[str, Given]:
@@ -202,19 +181,6 @@ def _from_file(file: Path) -> dict[str, Given]:
         else:
             given[key] = _given(setting, value, where)
     return given
-
-
-def _syntax(message: str, text: str) -> str:
-    """Return tomllib's error with the line number first, as in the other errors about a file."""
-    placed = re.fullmatch(r"(.*) \(at line (\d+), column (\d+)\)", message, re.DOTALL)
-    if placed:
-        what, line, column = placed.groups()
-        is_bare = what.startswith(("Invalid value", "Expected newline"))
-        advice = '; a value with letters or punctuation needs quotes, as in "30s"' if is_bare else ""
-        return f"line {line}: {what} at column {column}{advice}"
-    return (
-        f"line {max(1, len(text.splitlines()))}: {message.removesuffix(' (at end of document)')} at the end of the file"
-    )
 
 
 def _from_environment(environment: Mapping[str, str]) -> dict[str, Given]:

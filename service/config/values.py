@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from tallymq.proto import parsing
+from tallymq.proto.config_text import trimmed
 from tallymq.service.config.allow_list import AllowList
 from tallymq.service.config.settings import Address, MemberSetting, Setting
-from tallymq.service.config.text import trimmed
 
 NAME_MAX = 64
 """Characters that the common name of a certificate may have."""

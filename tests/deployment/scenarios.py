@@ -54,7 +54,7 @@ def three_machines(engine):
     machines[2].shell(recover)
     engine.operator.shell(enable)
     expect_strangers_to_be_denied(engine, "tallymq-cluster/ca.pem", "mq3.example.com")
-    engine.operator.shell(" && ".join(runbook("deployment", "Connecting the applications")))
+    engine.operator.shell("\n".join(["set -e", *runbook("deployment", "Connecting the applications")]))
     engine.operator.shell("tallymq --credential-file bank-a.key message publish payouts hello --key bob")
 
 

@@ -58,7 +58,7 @@ class Ship:
         output_of(self._machines[1].run("bash", "-o", "pipefail", "-c", recover))
         (self._engine.volume("home-1") / "admin.key").rename(self._home / "admin.key")
         self.run(enable)
-        self.run(" && ".join(runbook("deployment", "Connecting the applications")))
+        self.run("\n".join(["set -e", *runbook("deployment", "Connecting the applications")]))
         self._engine.operator.environment["TALLYMQ_CREDENTIAL_FILE"] = "admin.key"
         self.run("tallymq topic create archive && tallymq message publish archive first-transfer")
 

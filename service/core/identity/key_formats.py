@@ -13,7 +13,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from tallymq.service.config.text import encoding_of, trimmed
+from tallymq.proto.config_text import encoding_of, trimmed
 
 BYTES_MAX = 1 << 20
 KEYS_MAX = 64

@@ -6,11 +6,12 @@ from pathlib import Path
 
 import pytest
 
+from tallymq.proto.config_text import FILE_BYTES_MAX
 from tallymq.service.auth.tokens import Token
 from tallymq.service.bootstrap.calls import ClientFiles
 from tallymq.service.bootstrap.files import JoiningFiles
 from tallymq.service.bootstrap.joining import _as_in_file, parse_join_arguments
-from tallymq.service.config.loading import FILE_BYTES_MAX, load
+from tallymq.service.config.loading import load
 from tallymq.service.config.settings import Address, MemberSetting, SettingsError
 from tallymq.service.server.local_cluster import nodes_of
 

@@ -1,0 +1,116 @@
+"""Plans the consumer groups, and their topics."""
+
+from __future__ import annotations
+
+import math
+from functools import partial
+
+from tallymq._base.formats import counted
+from tallymq.admin import GroupOptions, GroupStatus
+from tallymq.admin.operations import FOREVER_MS
+from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
+from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
+from tallymq.cli.command import Run
+from tallymq.cli.group import settings_item
+from tallymq.cli.group_options import options_item
+from tallymq.proto.rates import GroupRate
+
+_OVERRIDDEN = frozenset(("attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max"))
+"""The settings that a topic's override replaces together."""
+_NO_OPTIONS = GroupOptions(paused=False, expire_after=None, max_rate=None)
+_FILTER_RISKS = dict.fromkeys(("tags", "where"), "changes which messages the group gets")
+
+
+def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
+    """Add the steps that create or change groups. The topics must have been planned."""
+    existing = run.reader.list_groups()
+    plan.note_names("group", declared, existing)
+    for name, wanted in declared.items():
+        status = run.reader.describe_group(name) if name in existing else None
+        own = {key: value for key, value in wanted.items() if key != "topics"}
+        _plan_group(run, plan, name, own, status)
+        topics = wanted.get("topics", {})
+        for topic, on_topic in topics.items():
+            plan.warn_if_unknown(f"Group {name}", "topic", topic)
+            _plan_topic(run, plan, name, topic, on_topic, own, status)
+        if status is None:
+            continue
+        if status.missing_shards:
+            plan.warnings.append(f"A shard has no leader, so group {name} may have topics that are not shown.")
+        for topic in status.topics:
+            if "topics" in wanted and topic not in topics:
+                _plan_departure(run, plan, name, topic)
+            elif topic in status.group.topic_settings and _OVERRIDDEN.isdisjoint(topics.get(topic, ())):
+                _warn_of_override(plan, status, topic, own)
+
+
+def _current_options(options: GroupOptions) -> Settings:
+    return {**options_item(options), "max_rate": GroupRate(options.max_rate or 0, options.max_rate_per_hour or 0)}
+
+
+def _retry_settings(wanted: Settings) -> Settings:
+    return {name: value for name, value in wanted.items() if name in _OVERRIDDEN}
+
+
+def _plan_group(run: Run, plan: Plan, name: str, wanted: Settings, status: GroupStatus | None) -> None:
+    current = (
+        None if status is None else {**settings_item(status.group.settings), **_current_options(status.group.options)}
+    )
+    changed = differing(wanted, current)
+    _check_backoff(plan, f"group {name}", (current or {}) | wanted)
+    risks = {}
+    if current is not None:
+        if (changed.get("expires_after_ms") or math.inf) < (current["expires_after_ms"] or math.inf):
+            risks["expires_after_ms"] = "deletes the group once it is idle"
+        # The default, 0, follows each topic's retention, so it may be longer or shorter than any other value.
+        if changed.get("dead_letters_kept_ms", FOREVER_MS) < (current["dead_letters_kept_ms"] or FOREVER_MS):
+            risks["dead_letters_kept_ms"] = "may delete dead letters"
+    if changed or current is None:
+        changes = changes_of(GROUP_OPTIONS, changed, current, risks)
+        change = partial(run.writer.change_group, name, changed, create=True)
+        plan.steps.append(Step(Phase.GROUPS, "update" if status else "create", "group", name, changes, change))
+
+
+def _plan_topic(
+    run: Run, plan: Plan, name: str, topic: str, wanted: Settings, of_group: Settings, status: GroupStatus | None
+) -> None:
+    if _retry_settings(wanted):
+        # These make an override, in which the group's other settings would no longer follow the file.
+        wanted = _retry_settings(of_group) | wanted
+    current = None
+    if status and (topic in status.group.held_topics or any(queue.topic == topic for queue in status.queues)):
+        group = status.group
+        inherited = {**settings_item(group.settings), **_retry_settings(of_group)}
+        settings = settings_item(group.topic_settings[topic]) if topic in group.topic_settings else inherited
+        current = {**settings, **_current_options(group.topic_options.get(topic, _NO_OPTIONS))}
+    changed = differing(wanted, current)
+    _check_backoff(plan, f"group {name} on {topic}", (current or {}) | wanted)
+    if changed or current is None:
+        changes = changes_of(GROUP_TOPIC_OPTIONS, changed, current, _FILTER_RISKS if current else None)
+        change = partial(run.writer.change_group, name, {**changed, "topic": topic}, create=True)
+        plan.steps.append(Step(Phase.GROUPS, "update" if current else "create", "group", name, changes, change, topic))
+
+
+def _check_backoff(plan: Plan, title: str, settings: Settings) -> None:
+    if settings.get("backoff_ms_min", 0) > settings.get("backoff_ms_max", math.inf):
+        plan.refusals.append(f"{title}: backoff-min would be above backoff-max.")
+
+
+def _plan_departure(run: Run, plan: Plan, name: str, topic: str) -> None:
+    with plan.trying(f"group {name} cannot leave {topic}"):
+        found = run.reader.leave_topic(name, topic, dry_run=True)
+        risk = f"gives up {counted(found.unread, 'unread message')} and {counted(found.dead_letters, 'dead letter')}"
+        leave = partial(run.writer.leave_topic, name, topic)
+        changes = [Change("topic", topic, None, risk)]
+        plan.steps.append(Step(Phase.REVOCATIONS, "remove", "group", name, changes, leave, topic))
+
+
+def _warn_of_override(plan: Plan, status: GroupStatus, topic: str, wanted: Settings) -> None:
+    name = status.group.name
+    override = {**settings_item(status.group.topic_settings[topic])}
+    if hidden := changes_of(GROUP_OPTIONS, differing(_retry_settings(wanted), override), override):
+        values = ", ".join(f"{each.setting} is {each.old}, not {each.new}" for each in hidden)
+        plan.warnings.append(
+            f"Group {name} has an override on {topic}, as a consumer's `retry=` creates: {values}. Remove it from the "
+            f"consumer, and run `tallymq group update {name} --topic {topic} --remove-override`."
+        )

@@ -1,0 +1,161 @@
+"""The plan of `tallymq apply`: its steps, and how it is shown."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, dataclass, field
+from difflib import get_close_matches
+from enum import IntEnum
+from typing import Any
+
+from tallymq._base.formats import duration_text, plain_text, show_rate, size_text
+from tallymq.cli.apply.files import Options, Settings
+from tallymq.cli.exits import Exit
+from tallymq.cli.failure import Failure
+from tallymq.cli.printer import Item
+from tallymq.proto.rates import GroupRate
+
+_SIGNS = {"create": "+", "update": "~", "remove": "-"}
+_ZERO_TEXTS = {"expire-after": "never", "keep-dead-letters": "default"}
+
+
+class Phase(IntEnum):
+    """The order of the steps. A group holds a topic before it exists, and nobody may publish before both do."""
+
+    TENANTS = 1
+    GROUPS = 2
+    TOPICS = 3
+    KEYS = 4
+    GRANTS = 5
+    REVOCATIONS = 6
+
+
+@dataclass(frozen=True)
+class Change:
+    """A setting, a key or a grant. `old` and `new` are None where there is none. `risk` says what it can lose."""
+
+    setting: str
+    old: str | None
+    new: str | None
+    risk: str | None = None
+
+    def __str__(self) -> str:
+        values = " -> ".join(each for each in (self.old, self.new) if each is not None)
+        return f"{self.setting}: {values}" + (f"  [needs --yes: {self.risk}]" if self.risk else "")
+
+
+@dataclass(frozen=True)
+class Step:
+    """The changes of one object that `run` makes. `topic` is set for a group's settings on that topic."""
+
+    phase: Phase
+    action: str
+    kind: str
+    name: str
+    changes: Sequence[Change]
+    run: Callable[[], object]
+    topic: str | None = None
+
+    @property
+    def title(self) -> str:
+        """The object, in words."""
+        return f"{self.kind} {self.name}" + (f" on {self.topic}" if self.topic else "")
+
+
+@dataclass
+class Plan:
+    """All that one run would do. It is not run if it has any refusal."""
+
+    cluster: str
+    steps: list[Step] = field(default_factory=list)
+    refusals: list[str] = field(default_factory=list)
+    warnings: list[str] = field(default_factory=list)
+    unnamed: dict[str, list[str]] = field(default_factory=dict)
+    """The objects that only the cluster has, by kind."""
+    known: dict[str, set[str]] = field(default_factory=dict)
+    """The names in the files or in the cluster, by kind."""
+
+    @property
+    def is_risky(self) -> bool:
+        """Whether a change can lose messages or access."""
+        return any(change.risk for step in self.steps for change in step.changes)
+
+    def note_names(self, kind: str, declared: Collection[str], existing: Collection[str]) -> None:
+        """Record which objects of a kind there are."""
+        self.known[kind] = {*declared, *existing}
+        self.unnamed[kind] = sorted(set(existing).difference(declared))
+
+    def warn_if_unknown(self, subject: str, kind: str, pattern: str) -> None:
+        """Warn if no object of a kind has this name, or this prefix before a `*`."""
+        known = self.known[kind]
+        if pattern not in known and not (
+            pattern.endswith("*") and any(each.startswith(pattern[:-1]) for each in known)
+        ):
+            advice = "".join(f" Is {each} meant?" for each in get_close_matches(pattern, known, n=1))
+            self.warnings.append(f"{subject} names the {kind} {pattern}, which nothing declares.{advice}")
+
+    @contextmanager
+    def trying(self, title: str) -> Iterator[None]:
+        """Record the server's refusal of a dry run, so that one plan shows all of them."""
+        try:
+            yield
+        except Failure as failure:
+            if failure.exit not in (Exit.REFUSED, Exit.USAGE) and failure.name != "UNIMPLEMENTED":
+                raise
+            self.refusals.append(f"{title}: {failure.message} {failure.hint}".rstrip())
+
+    def lines(self) -> Iterator[str]:
+        """Yield the plan for people."""
+        for step in self.steps:
+            yield plain_text(f"{_SIGNS[step.action]} {step.title}")
+            yield from (plain_text(f"    {change}") for change in step.changes)
+        for kind, names in self.unnamed.items():
+            yield from (plain_text(f"? {kind} {name} is in no file, and stays") for name in names)
+        yield from (plain_text(f"Warning: {each}") for each in self.warnings)
+        yield from (plain_text(f"Refused: {each}") for each in self.refusals)
+
+    def item(self, done_count: int) -> Item:
+        """Return the plan as `-o json` prints it."""
+        steps = [
+            {"action": step.action, "kind": step.kind, "name": step.name, "topic": step.topic}
+            | {"changes": [*map(asdict, step.changes)], "done": number < done_count}
+            for number, step in enumerate(self.steps)
+        ]
+        unnamed = [{"kind": kind, "name": name} for kind, names in self.unnamed.items() for name in names]
+        notes = {"unnamed": unnamed, "warnings": self.warnings, "refusals": self.refusals}
+        return {"cluster": self.cluster, "steps": steps, "needs_yes": self.is_risky, **notes}
+
+
+def differing(wanted: Settings, current: Settings | None) -> Settings:
+    """Return the wanted settings that an object lacks. `current` is None if the object does not exist."""
+    return {name: value for name, value in wanted.items() if current is None or current[name] != value}
+
+
+def changes_of(
+    options: Options, changed: Settings, current: Settings | None, risks: Mapping[str, str] | None = None
+) -> list[Change]:
+    """Describe changed settings in the words of their options. `risks` says what some of them can lose."""
+    changes = []
+    for key, option in options.items():
+        if (name := str(option.name)) in changed:
+            old = None if current is None else _text(key, option.metavar, current[name])
+            new = _text(key, option.metavar, changed[name])
+            if current is not None and old == new:
+                # Rounding hides the difference.
+                old = str(current[name])
+                new = str(changed[name])
+            changes.append(Change(key, old, new, (risks or {}).get(name)))
+    return changes
+
+
+def _text(key: str, metavar: str | None, value: Any) -> str:  # noqa: ANN401 - from click
+    if isinstance(value, GroupRate):
+        return show_rate(*value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, str):
+        return value or "none"
+    if value == 0:
+        return _ZERO_TEXTS.get(key, "no limit")
+    return {"DURATION": duration_text, "SIZE": size_text}.get(metavar or "", "{:,}".format)(value)

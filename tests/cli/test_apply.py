@@ -1,0 +1,328 @@
+"""`tallymq apply` against a node that enforces grants."""
+
+import re
+import secrets
+from dataclasses import dataclass
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+
+from tallymq import Retry, Tally
+from tallymq.admin import AccessKey, Grant
+from tallymq.cli.admin import CommandAdmin
+from tallymq.cli.apply import files
+from tallymq.exceptions import Unauthenticated
+from tests.support.cli.outcome import Outcome, Tallymq
+from tests.support.credentials import enable_authorization
+from tests.support.nodes import Cluster
+from tests.support.paths import ROOT
+
+GUIDE = (ROOT / "docs/guides/apply.md").read_text("utf-8")
+HASH = "0" * 64
+
+
+@dataclass
+class Site:
+    """`$` in a file stands for a name that no other test uses."""
+
+    cli: Tallymq
+    cluster: Cluster
+    folder: Path
+    tally: Tally
+    name: str
+
+    def apply(self, *texts: str, flags: str = "", key: str = "root.key") -> Outcome:
+        paths = [self.folder / f"{number}.toml" for number in range(len(texts))]
+        for path, text in zip(paths, texts, strict=True):
+            heading = "" if "cluster =" in text else 'cluster = "tests"\n'
+            path.write_text(heading + text.replace("$", self.name), "utf-8")
+        return self.run("apply", *map(str, paths), *flags.split(), key=key)
+
+    def run(self, *words: str, key: str = "root.key") -> Outcome:
+        options = ("--server", self.cluster.addresses, "--timeout", "60s", "--credential-file", str(self.folder / key))
+        return self.cli(*options, *words)
+
+    def make_key(self, file: str) -> str:
+        return self.cli("user", "make-key", str(self.folder / file)).out.strip()
+
+    def expect_applied(self, *texts: str, flags: str = "") -> Outcome:
+        applied = self.apply(*texts, flags=flags)
+        assert applied.code == 0, applied.out + applied.err
+        repeat = self.apply(*texts, flags="--dry-run")
+        assert repeat.code == 0, repeat.out + repeat.err
+        return applied
+
+
+@pytest.fixture(scope="module")
+def root_key(cluster):
+    return enable_authorization(cluster)
+
+
+@pytest.fixture
+def site(bare_cli, cluster, root_key, tmp_path):
+    (tmp_path / "root.key").write_text(root_key)
+    with Tally(cluster.url, credential=root_key, timeout_s=60) as tally:
+        yield Site(bare_cli, cluster, tmp_path, tally, f"n{secrets.token_hex(4)}")
+
+
+def test_the_guides_files_are_applied_in_order_and_a_repeat_changes_nothing(site, monkeypatch):
+    shop, staging = re.findall(r"```toml\n(.*?)```", GUIDE, re.DOTALL)
+    texts = (shop, staging.replace("shop-staging", "tests"))
+    admin = site.tally.admin
+    plan = site.apply(*texts, flags="--dry-run -o json")
+    assert plan.code == 8
+    assert list(dict.fromkeys(step["kind"] for step in plan.data["steps"])) == ["group", "topic", "user"]
+    assert plan.data["warnings"] == []
+    assert "orders" not in [each.name for each in admin.list_topics()]
+
+    site.expect_applied(*texts)
+    orders = admin.describe_topic("orders").topic
+    assert (orders.order, orders.queue_count, orders.retention) == ("key", 6, timedelta(days=2))
+    assert admin.describe_group("billing").group.settings.attempts_max == 20
+    assert admin.describe_group("billing").group.held_topics == ("orders",)
+    assert admin.describe_group("mailer").group.topic_options["orders"].tags == "paid || refunded"
+    assert Grant("decide", "producer_group", "checkout") in admin.describe_user("checkout").grants
+
+    run_operation = CommandAdmin._run
+    writes = []
+    monkeypatch.setattr(
+        CommandAdmin, "_run", lambda self, start: writes.append(self._writes) or run_operation(self, start)
+    )
+    assert site.apply(*texts).code == 0
+    assert writes
+    assert not any(writes)
+
+
+def test_the_guide_lists_every_key():
+    tables = (files.TENANT_OPTIONS, files.TOPIC_OPTIONS, files.GROUP_OPTIONS, files.GROUP_TOPIC_OPTIONS)
+    assert [key for options in (*tables, files.USER_OPTIONS) for key in options if f"`{key}`" not in GUIDE] == []
+
+
+def test_every_setting_can_be_created_and_changed(site):
+    def text(number: int) -> str:
+        return f"""
+            [tenants.$]
+            max-stored = "{number}0GiB"
+            max-groups = {number}0
+            [topics."$/t"]
+            queues = {number}
+            retention = "{number}d"
+            retention-bytes = "{number} GB"
+            dedup_window = "{number}h"
+            class = "bulk"
+            max-rate = "{number},000/s"
+            [groups."$/g"]
+            attempts = {number}
+            lease = "{number}m"
+            backoff-min = "{number}s"
+            backoff-max = "{number}m"
+            max-rate = "{number}0/m"
+            expire-after = "{number}d"
+            keep-dead-letters = "{number}d"
+            topics."$/t" = {{ attempts = {number}1, max-rate = {number}, tags = "*", where = " a = 1 " }}
+            [users."$/u"]
+            keys = ["{key}"]
+            expires-after = "90d"
+            max-byte-rate = "{number}MB"
+        """
+
+    key = site.make_key("u.key")
+    site.expect_applied(text(2))
+    changed = site.expect_applied(text(3)).out
+    assert "retention: 2d -> 3d\n" in changed
+    assert "max-rate: 20/m -> 30/m\n" in changed
+    group = site.tally.admin.describe_group(f"{site.name}/g").group
+    assert group.topic_settings[f"{site.name}/t"].backoff_max == timedelta(minutes=3)
+    assert site.tally.admin.describe_user(f"{site.name}/u").keys[0].expires_time is not None
+
+
+def test_settings_that_no_file_names_and_other_objects_stay(site):
+    admin = site.tally.admin
+    admin.create_topic(site.name, queues=8, order="key", retention="1d")
+    admin.update_topic(site.name, paused=True)
+    admin.create_topic(f"{site.name}-other")
+    plan = site.apply('[topics.$]\nqueues = 4\nspread = true\nclass = "normal"', flags="--dry-run")
+    assert plan.code == 0
+    assert f"? topic {site.name}-other is in no file" in plan.out
+
+
+@pytest.mark.parametrize(
+    ("change", "risk"),
+    [
+        ('[topics.$]\nretention = "1d"', "deletes messages"),
+        ('[topics.$]\nretention-bytes = "1GB"', "deletes messages"),
+        ('[topics.$]\ndedup-window = "1m"', "stored twice"),
+        ('[groups.$.topics.$]\ntags = "paid"', "which messages"),
+        ('[groups.$]\nexpire-after = "1d"', "deletes the group"),
+        ("[groups.$]\ntopics = []", "gives up 1 unread message"),
+        ("[users.$]\ngrants = []", "revokes access"),
+    ],
+)
+@pytest.mark.sample(2, rest="long")
+def test_a_change_that_can_lose_something_needs_yes(site, change, risk):
+    base = '[topics.$]\n[groups.$]\ntopics = ["$"]\n[users.$]\ngrants = [{role = "producer", topic = "$"}]'
+    site.expect_applied(base)
+    site.tally.publish(site.name, b"unread")
+    refused = site.apply(base, change + "\n[topics.$-new]")
+    assert refused.code == 2
+    assert re.search(rf"\[needs --yes: .*{risk}", refused.out)
+    assert f"{site.name}-new" not in [each.name for each in site.tally.admin.list_topics()]
+    site.expect_applied(base, change, flags="--yes")
+
+
+def test_all_refusals_are_shown_before_any_change(site):
+    site.expect_applied('[topics.$]\norder = "key"\n[topics.$-keyed]\norder = "key"\nqueues = 2')
+    wrong = """
+        [topics.$]
+        order = "none"
+        [topics.$-keyed]
+        queues = 3
+        [topics.$-beside]
+        beside = "nowhere"
+        [groups.$]
+        backoff-min = "2m"
+        backoff-max = "1m"
+        [users.$]
+        keys = ["TMQAAAAAAAAAAAAAAAA"]
+    """
+    refused = site.apply(wrong, flags="--yes -o json")
+    assert refused.code == 4
+    assert len(refused.data["refusals"]) == 5, refused.data["refusals"]
+    assert site.name not in site.tally.admin.list_groups()
+
+
+def test_a_key_is_rotated_in_two_commits_or_replaced_in_one(site):
+    def user_with(*keys: str) -> str:
+        return f'[topics.$]\n[users.$]\nkeys = {list(keys)}\ngrants = [{{role = "producer", topic = "$"}}]'
+
+    def publish_with(file: str) -> None:
+        with Tally(site.cluster.url, credential_file=site.folder / file, timeout_s=60) as tally:
+            tally.publish(site.name, b"1")
+
+    first, second, third, fourth = (site.make_key(f"{number}.key") for number in range(1, 5))
+    site.expect_applied(user_with(first))
+    site.expect_applied(user_with(first, second))
+    publish_with("1.key")
+    site.expect_applied(user_with(second), flags="--yes")
+    publish_with("2.key")
+    with pytest.raises(Unauthenticated):
+        publish_with("1.key")
+    site.expect_applied(user_with(third, fourth), flags="--yes")
+    publish_with("4.key")
+
+
+def test_make_key_keeps_a_file_that_exists(bare_cli, tmp_path):
+    file = tmp_path / "a.key"
+    first = bare_cli("user", "make-key", str(file))
+    secret = file.read_text()
+    assert file.stat().st_mode & 0o777 == 0o600
+    assert secret.strip().partition(":")[2] not in first.out + first.err
+    assert bare_cli("user", "make-key", str(file)).out == first.out
+    assert file.read_text() == secret
+    file.write_text("notes")
+    assert bare_cli("user", "make-key", str(file)).code == 2
+    assert file.read_text() == "notes"
+
+
+def test_no_plan_locks_out_the_caller_or_the_last_administrator(site, root_key):
+    key_id = root_key.partition(":")[0]
+    administers = 'grants = [{role = "admin", all = true}]'
+    other_key = f'[users.root]\nkeys = ["{site.make_key("new.key")}"]\n{administers}'
+    assert "which the plan revokes" in site.apply(other_key, flags="--yes").out
+    demoted = site.apply(f'[users.root]\nkeys = ["{key_id}"]', flags="--yes")
+    assert demoted.code == 4
+    assert "would lose administer on cluster" in demoted.out
+
+    site.expect_applied(f'[users.$]\nkeys = ["{site.make_key("ci.key")}"]\nexpires-after = "9d"\n{administers}')
+    last = site.apply("[users.root]", flags="--yes", key="ci.key")
+    assert last.code == 4
+    assert "no administrator would be left" in last.out
+
+
+def test_a_viewer_may_compare_topics_but_not_users(site):
+    key = AccessKey.generate()
+    site.tally.admin.create_user(site.name, key)
+    site.tally.admin.add_grants(site.name, Grant.of_role("viewer", "cluster"))
+    (site.folder / "viewer.key").write_text(key.credential)
+    assert site.apply("[topics.$]", flags="--dry-run", key="viewer.key").code == 8
+    assert site.apply("[users.somebody]", flags="--dry-run", key="viewer.key").code == 6
+    assert "needs `administer`" in site.run("acl", "list", key="viewer.key").err
+
+
+def test_misspelt_names_and_a_consumers_override_are_reported(site):
+    text = """
+        [topics.$-orders]
+        [groups.$]
+        attempts = 50
+        topics = ["$-orders", "$-odrers"]
+        [users.$]
+        grants = [{role = "producer", topic = ["$-or*", "$-order"], producer-group = "$x"}]
+        [users.$-quota]
+        max-rate = 5
+    """
+    site.tally.admin.create_group(site.name, topic=f"{site.name}-orders", retry=Retry(3))
+    warnings = site.apply(text, flags="--dry-run -o json").data["warnings"]
+    wanted = ("-odrers, which nothing", "attempts is 3, not 50", "producer group", "-order, which nothing", "quotas")
+    assert len(warnings) == len(wanted), warnings
+    assert all(part in warning for part, warning in zip(wanted, warnings, strict=True)), warnings
+
+
+def test_a_repeat_finishes_the_work_after_a_failed_step(site):
+    text = '[tenants.$]\nmax-topics = {}\n[topics."$/a"]\n[topics."$/b"]\n[groups."$/g"]\ntopics = ["$/b"]'
+    stopped = site.apply(text.format(1), flags="-o json")
+    assert stopped.code == 7
+    assert [step["done"] for step in stopped.data["steps"]] == [True, True, True, True, False]
+    assert "4 of 5 steps are done" in stopped.error["message"]
+    site.expect_applied(text.format(2))
+
+
+def test_another_cluster_is_left_alone(site):
+    assert site.apply('cluster = "staging"\n[topics.$]').code != 0
+    assert site.apply("[topics.$]", flags="--cluster staging").code == 2
+    assert site.name not in [each.name for each in site.tally.admin.list_topics()]
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("[topics.a]", "No file names the cluster"),
+        ("[topic.a]", "a.toml: the key 'topic' is unknown; the nearest is 'topics'"),
+        (
+            "[topics.a]\nretension = '1d'",
+            "a.toml: topics.a: the key 'retension' is unknown; the nearest is 'retention'",
+        ),
+        ("[topics.a.v1]", "needs quotes"),
+        ("[topics.a]\npaused = true", "'paused' is unknown"),
+        ("[topics.a]\nqueues = 0", "queues: 0 is not in the range"),
+        ("[topics.a]\nretention = 'soon'", "retention: 'soon' is not a duration"),
+        ("[topics.a]\nretention = 30d", "needs quotes"),
+        ("[topics.a]\npriority = 'no'", "true or false"),
+        ("[[topics]]\nname = 'a'", "topics must be a table"),
+        ("[topics.'a b']", "not a legal name"),
+        ("[groups.g.topics.a]\nwhere = 'amount >'", "groups.g: topics.a: "),
+        (f"[users.u]\nkeys = ['TMQAAAAAAAAAAAAAAAA:{HASH}']", "replace that key"),
+        ("[users.u]\ngrants = [{role = 'producer'}]", "Say on what"),
+        ("[users.u]\ngrants = [{permission = 'decide', topic = 'a'}]", "no permission decide on a topic"),
+    ],
+)
+def test_a_wrong_file_is_refused_before_any_server_is_asked(text, cause, bare_cli, tmp_path):
+    (tmp_path / "a.toml").write_text(text)
+    refused = bare_cli("apply", str(tmp_path / "a.toml"))
+    assert refused.code == 2
+    assert cause in refused.err
+    assert HASH not in refused.err
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_is_read_as_people_save_it(tmp_path, encoding):
+    (tmp_path / "clean").write_text('cluster = "a"\n[topics.t]\nretention-bytes = "1GiB"\norder = "key"\n')
+    saved = 'cluster = \u201ca\u201d\r\n[topics.t]\r\nRetention_Bytes\u00a0= "1024 mib"\r\norder = "key"'
+    (tmp_path / "saved").write_bytes(saved.encode(encoding))
+    assert files.read([tmp_path / "saved"]) == files.read([tmp_path / "clean"])
+
+
+def test_topic_create_advises_an_update_for_more_queues(site):
+    site.tally.admin.create_topic(site.name, queues=2)
+    refused = site.run("topic", "create", site.name, "--queues", "4")
+    assert f"`tallymq topic update {site.name} --queues 4`" in refused.err
