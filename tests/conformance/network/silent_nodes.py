@@ -15,7 +15,7 @@ from tallymq.proto import broker_pb2, broker_pb2_grpc
 from tests.conformance.broker import QUEUES
 from tests.conformance.network.load import Load
 from tests.conformance.network.machines import add_machine, create_cluster, network, place, publish_name
-from tests.conformance.production.secure import Account, secured
+from tests.conformance.production.secure import OPERATOR, Account, secured
 from tests.conformance.rig import Rig, scenario
 from tests.support.gateways import create_gateway
 from tests.support.network import OUTSIDE
@@ -142,6 +142,16 @@ def a_client_starts_while_the_first_address_is_gone(rig: Rig) -> str:
 
 @scenario("lost-nodes")
 def the_node_of_an_idle_checker_vanishes(rig: Rig) -> str:
+    return lose_the_node_of_an_idle_checker(rig, from_clients=True)
+
+
+@scenario("lost-nodes")
+def the_node_of_an_idle_checker_loses_its_peers(rig: Rig) -> str:
+    """Its heartbeats go on."""
+    return lose_the_node_of_an_idle_checker(rig, from_clients=False)
+
+
+def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
     """The client makes no call that could fail. The half message is that of another instance, which has died."""
     broker = rig.broker
 
@@ -154,12 +164,13 @@ def the_node_of_an_idle_checker_vanishes(rig: Rig) -> str:
         )
 
     with site_of(rig) as site:
+        rig.broker.admin.add_grants(OPERATOR, site.account.grants)
         site.start(topic="")
         wait_for_a_check("before", rig.broker.stub)
         lost = site.most_used(site.nodes)
         site.lead_all(lost)
         wait_for_a_check("after the transfer", rig.broker.stub)
-        site.cut_off(lost, from_clients=True, from_nodes=True)
+        site.cut_off(lost, from_clients=from_clients, from_nodes=True)
         began_s = time.monotonic()
         with next(node for node in site.nodes if node is not lost).channel() as channel:
             wait_for_a_check("after the loss", broker_pb2_grpc.BrokerStub(channel))
