@@ -55,6 +55,8 @@ class AsyncTally(Registry):
     """
 
     _takes_async = True
+    _awaits_tables = False
+    """Whether the block was entered before the tables existed, and may yet call migrate()."""
 
     def __init__(
         self,
@@ -125,7 +127,6 @@ class AsyncTally(Registry):
         self._end: asyncio.Event | None = None
         self._closed = False
         self._may_migrate = database is not None
-        self._awaits_tables = False
         watch_fork(self)
 
     @property

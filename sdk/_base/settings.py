@@ -196,6 +196,15 @@ def check_given_name(name: object, what: str) -> None:
         raise ConfigurationError(error.message, hint=error.hint) from error
 
 
+def _check_names(url: object, service: str, group: str) -> None:
+    if not isinstance(url, str):
+        raise ConfigurationError(f"A TallyMQ address is a string, not {url!r}.", hint=ADDRESS_HINT)
+    if service:
+        check_given_name(service, "Service")
+    if group:
+        check_given_name(group, "Producer group")
+
+
 def _check_outbox(mode: object, fallback: object, fallback_after_s: float, on_rejected: object) -> None:
     check_seconds("fallback_after_s", fallback_after_s)
     if on_rejected not in get_args(OnRejected):
@@ -265,12 +274,7 @@ def settings_of(
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     check_after_ms = _check_after_ms_of(check_after_s)
-    if not isinstance(url, str):
-        raise ConfigurationError(f"A TallyMQ address is a string, not {url!r}.", hint=ADDRESS_HINT)
-    if service:
-        check_given_name(service, "Service")
-    if group:
-        check_given_name(group, "Producer group")
+    _check_names(url, service, group)
     _check_timeouts(timeout_s, shutdown_timeout_s)
     _check_outbox(mode, fallback, fallback_after_s, on_rejected)
     check_compression(compression)
