@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from tests.simulator.world import World
 
 PROGRESS_US_MAX = 20 * SECOND_US
-PROBE_US = SECOND_US
+PROBE_US = 2 * SECOND_US
 
 
 class Silence:
