@@ -17,6 +17,7 @@ from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
 from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError, UnknownTopic
 from tallymq.proto import messaging_pb2
+from tallymq.proto.refusals import Error
 from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
@@ -25,6 +26,7 @@ DELIVERY_RECORDS_MAX = 1_024
 DRAIN_S = 2.0
 """How long a node may take to end a half-closed stream. Leases that it never delivered then expire."""
 TOPIC_POLL_S = 1.0
+WARNING_PAUSE_S = 60.0
 
 
 class Receiver(Protocol):
@@ -51,6 +53,7 @@ class Subscription:
         self._topic = spec.topic
         self._prefetch = prefetch
         self._receiver = receiver
+        self._next_warning_s = 0.0
         self._start = messaging_pb2.SubscribeStart(
             consumer_group=spec.group,
             topic=spec.topic,
@@ -160,11 +163,21 @@ class Subscription:
             # Everything in a topic that is created from now on was published after the consumer started.
             self._start.start_at = messaging_pb2.START_AT_EARLIEST
             raise
-        except (TallyError, *BROKEN):
+        except (TallyError, *BROKEN) as error:
+            if isinstance(error, TallyError) and error.name == Error.NOT_LEADER and self._cluster.routes.is_forwarding:
+                await self._leave_forwarder(address, error)
             if not self._streams:
                 # The topic may be replaced while no node can report that.
                 self._cluster.routes.refresh_soon([self._topic])
             raise
+
+    async def _leave_forwarder(self, address: str, error: TallyError) -> None:
+        """Try another server, because this one cannot reach a leader of the topic. It says so every few seconds."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._next_warning_s:
+            self._next_warning_s = now_s + WARNING_PAUSE_S
+            log.warning("Some messages of %s may wait. %s", self._topic, error.message)
+        await self._cluster.routes.leave_forwarder(address)
 
     async def _wait_for_topic(self) -> None:
         while True:

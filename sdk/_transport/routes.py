@@ -30,6 +30,8 @@ UNKNOWN_TOPIC_LOOKUPS = 3
 """A new topic may not have reached the first node that is asked."""
 ORDER_FRESH_S = 1.0
 """An older route is fetched again before a message is refused for lacking a key."""
+CONNECT_S = 2.0
+"""How long a client that leaves its forwarder waits for a connection to each other server."""
 CLOCK_TOLERANCE_MS = 5_000
 """Allows for the time that a pushed route has spent in queues."""
 CLOCK_ASK_S = 30.0
@@ -387,6 +389,17 @@ class Routes:
         # A single node is used at the address that answered, so it needs no forwarding.
         if self._fallback is not None and reply.forwards and len(reply.nodes) > 1:
             await self._fallback.observe(path.last_good, reply)
+
+    async def leave_forwarder(self, address: str) -> None:
+        """Forward through the next known server that can be reached, unless the client has left `address` already."""
+        known = self.known()
+        place = known.index(address) if address in known else 0
+        for other in (*known[place + 1 :], *known[:place]):
+            # Connect first: a forwarder that is still connecting counts as failed, and the client would come back.
+            if address == self._path.forwarder and not await self._channels.of(other).why_unreachable(CONNECT_S):
+                if address == self._path.forwarder:
+                    self._switch(other.removesuffix(FORWARDING))
+                return
 
     def _switch(self, address: str) -> None:
         """Switch the path, and with it the leaders, the connections and the stream of routes."""

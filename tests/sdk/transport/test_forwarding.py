@@ -306,3 +306,30 @@ def test_a_dead_leader_causes_no_fallback(
                 leader.kill()
         collector.expect(sent)
     assert fallbacks(caplog) == []
+
+
+async def test_a_consumer_leaves_a_forwarder_that_is_cut_off_from_a_leader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with running(tmp_path, instant=True) as node:
+        await node.create_topic("orders")
+        address = str(node.node.address)
+        switches: list[str] = []
+        switch = routes.Routes._switch
+        monkeypatch.setattr(routes.Routes, "_switch", lambda self, to: (switches.append(to), switch(self, to)))
+        directory = node.node.parts.core.forwarding.directory
+        monkeypatch.setattr(directory, "cut_off_shards", lambda _: [] if switches else [1])
+        with TcpProxy(address) as one, TcpProxy(address) as other:
+            url = f"tally://{one.address},{other.address}"
+            async with AsyncTally(url, service="shop", forwarding="always") as tally:
+                received = asyncio.Event()
+
+                @tally.consumer("orders")
+                async def handle(message) -> None:
+                    received.set()
+
+                await tally.publish("orders", b"a")
+                await tally.start()
+                await asyncio.wait_for(received.wait(), PATIENCE_S)
+    assert len(switches) == 1
+    assert any("cut off from the leader of shard 1" in text for text in caplog.messages)
