@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -11,6 +13,9 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	"google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/peer"
+
+	pb "tallymq.example/tallymq/tallymqv1"
 )
 
 func listen(t *testing.T) net.Listener {
@@ -99,5 +104,50 @@ func TestTheConnectionToABusyServerStays(t *testing.T) {
 	examineWhileOpen(b, old, func() bool { return !isBusy() })
 	if next, _ := b.conn(old.address); next != old || isBusy() {
 		t.Error("the connection was replaced, or no successor was tried")
+	}
+}
+
+// balancedServers stands for a balancer whose first two connections lead to a node that has lost its peers.
+type balancedServers struct {
+	pb.UnimplementedMessagingServer
+	mu      sync.Mutex
+	callers []string
+}
+
+func (s *balancedServers) Route(ctx context.Context, _ *pb.RouteRequest) (*pb.RouteReply, error) {
+	caller, _ := peer.FromContext(ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Contains(s.callers, caller.Addr.String()) {
+		s.callers = append(s.callers, caller.Addr.String())
+	}
+	shard := &pb.RouteShard{Term: 1}
+	if slices.Index(s.callers, caller.Addr.String()) >= 2 {
+		shard.Leader = "node-1"
+	}
+	return &pb.RouteReply{Shards: []*pb.RouteShard{shard}}, nil
+}
+
+func TestAClientLeavesAServerThatKnowsNoLeader(t *testing.T) {
+	t.Parallel()
+	listener := listen(t)
+	server := grpc.NewServer()
+	pb.RegisterMessagingServer(server, &balancedServers{})
+	go server.Serve(listener)
+	defer server.Stop()
+	client, err := NewClient(Config{Nodes: []string{listener.Addr().String()}, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close(t.Context())
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	for knowsLeader := false; !knowsLeader; {
+		if !sleep(ctx, pollPause) {
+			t.Fatal("the client has stayed on its first connection")
+		}
+		client.broker.mu.Lock()
+		knowsLeader = client.broker.shards[0].GetLeader() != ""
+		client.broker.mu.Unlock()
 	}
 }

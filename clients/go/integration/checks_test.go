@@ -223,9 +223,7 @@ func TestSuccessorAnswersChecksWithoutSending(t *testing.T) {
 
 func TestIdleClientWithCheckFunctionWarns(t *testing.T) {
 	w := newWorld(t)
-	w.client(tallymq.Config{Check: func(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) {
-		return tallymq.Undecided, nil
-	}})
+	w.client(tallymq.Config{Check: undecided})
 	w.waitForLog("call Client.AnswerChecks")
 }
 

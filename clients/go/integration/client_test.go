@@ -24,6 +24,15 @@ import (
 
 func ignore(context.Context, *tallymq.Delivery) error { return nil }
 
+func undecided(context.Context, *tallymq.HalfMessage) (tallymq.Decision, error) {
+	return tallymq.Undecided, nil
+}
+
+func waitForProblem(t *testing.T, client *tallymq.Client, text string) {
+	t.Helper()
+	eventually(t, "the problem "+text, func() bool { return strings.Contains(fmt.Sprint(client.Health().Problems), text) })
+}
+
 // tokenUnless returns a Config.Token that fails, and so prevents new calls, while the flag is set.
 func tokenUnless(isCutOff *atomic.Bool) func(context.Context) (string, error) {
 	return func(context.Context) (string, error) {
@@ -376,8 +385,13 @@ func TestAloneSecure(t *testing.T) {
 	_, err = stranger.Publish(w.ctx, w.message("k", "lost"))
 	wantError(t, err, denied)
 	wantError(t, stranger.Consume(w.ctx, w.name, tallymq.HandlerOptions{}, ignore), denied)
-	_, err = w.client(tallymq.Config{TLS: security, Token: token(env(t, "TEST_UNKNOWN_TOKEN"))}).Publish(w.ctx, w.message("k", "lost"))
+	checker := w.client(tallymq.Config{TLS: security, Check: undecided})
+	must(t, checker.AnswerChecks())
+	waitForProblem(t, checker, "refuses to send checks: PERMISSION_DENIED")
+	unknown := w.client(tallymq.Config{TLS: security, Token: token(env(t, "TEST_UNKNOWN_TOKEN"))})
+	_, err = unknown.Publish(w.ctx, w.message("k", "lost"))
 	wantError(t, err, &tallymq.Error{Name: "UNAUTHENTICATED"})
+	waitForProblem(t, unknown, "rejects the client's credentials: UNAUTHENTICATED")
 	wantError(t, w.client(tallymq.Config{Timeout: time.Second}).Ping(w.ctx), tallymq.ErrUnavailable)
 	other := w.client(tallymq.Config{TLS: security, Cluster: "other", Timeout: 3 * time.Second})
 	wantError(t, other.Ping(w.ctx), &tallymq.Error{Name: "OTHER_CLUSTER"})

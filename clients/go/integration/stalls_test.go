@@ -255,3 +255,19 @@ func TestMigrateNamesItsTimeoutAndTheLock(t *testing.T) {
 		})
 	})
 }
+
+// lib/pq waits for a reply even after its context has ended.
+func TestCloseKeepsToItsContextWhileTheDatabaseIsSilent(t *testing.T) {
+	forDrivers(t, []string{"pq"}, func(d *database) {
+		s := d.store(2, tallymq.Config{})
+		must(d.T, d.send(s, "leaves a marker"))
+		d.delivered(s.client)
+		d.proxy.isSilent.Store(true)
+		defer d.proxy.cut()
+		ctx, cancel := context.WithTimeout(d.ctx, time.Second)
+		defer cancel()
+		var results list[error]
+		go func() { results.add(s.client.Close(ctx)) }()
+		results.waitFor(d.T, 1)
+	})
+}

@@ -288,6 +288,8 @@ type proxy struct {
 	address string
 	conns   list[net.Conn]
 	isDown  atomic.Bool
+	// isSilent drops all requests.
+	isSilent atomic.Bool
 	// trigger, if set, is text after which the proxy drops the server's reply and cuts that connection, once.
 	trigger atomic.Pointer[string]
 }
@@ -328,6 +330,9 @@ func (p *proxy) serve(near net.Conn, target string) {
 	go func() {
 		defer far.Close()
 		io.Copy(writerFunc(func(data []byte) (int, error) {
+			if p.isSilent.Load() {
+				return len(data), nil
+			}
 			if text := p.trigger.Load(); text != nil && bytes.Contains(bytes.ToLower(data), []byte(*text)) {
 				isDoomed.Store(p.trigger.CompareAndSwap(text, nil))
 			}
