@@ -1,17 +1,19 @@
 """The copy phase of compaction: moves the live bodies of some segments to the log's tail.
 
 - A location in the store is redirected only to a synced copy, and only if nothing else has changed it meanwhile.
-- Every location is read again. A segment counts as emptied only if each location in it was redirected or deleted.
+- Every location in the segments is read again. A segment counts as emptied only if each of them was redirected or
+  deleted.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 
 from tallymq.raftlog.errors import BodyDamaged
 from tallymq.raftlog.maintenance.entry_locations import State, read_pages, settle
 from tallymq.raftlog.maintenance.marking import LiveBatches, Marks
+from tallymq.raftlog.maintenance.segment_choice import Usage, spans_of
 from tallymq.raftlog.storage.keys import location_key
 from tallymq.raftlog.storage.locations import Location, decode_location
 from tallymq.raftlog.storage.store import Pair, Store
@@ -62,7 +64,7 @@ class Copier:
         if self._damaged:
             del self._damaged[next(iter(self._damaged))]
 
-    def empty(self, segments: Collection[int], marks: Marks, erase_before: int) -> Generator[bool, None, set[int]]:
+    def empty(self, segments: Mapping[int, Usage], marks: Marks, erase_before: int) -> Generator[bool, None, set[int]]:
         """Copy the live bodies of these segments, and return the segments that could not be emptied.
 
         A marked entry gets a sparse copy. No other copy is made from a segment before `erase_before`.
@@ -72,7 +74,7 @@ class Copier:
         try:
             for shard, state in sorted(self._states.items()) if segments else ():
                 generation = state.generation
-                for page in read_pages(self._store, self._log, shard, state):
+                for page in read_pages(self._store, self._log, shard, state, spans_of(segments.values(), shard)):
                     for index, location in page.locations:
                         if location.segment in segments:
                             yield from settle(self._log, shard, state, generation)

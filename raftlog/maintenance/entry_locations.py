@@ -12,9 +12,9 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from tallymq.raftlog.storage.keys import (
     INDEX_MAX,
@@ -64,6 +64,13 @@ class Switched(Exception):
     """A shard's state generation is being switched, which ends a compaction pass."""
 
 
+class IndexSpan(NamedTuple):
+    """The indexes above `after`, through `until`."""
+
+    after: int
+    until: int
+
+
 @dataclass(frozen=True, slots=True)
 class Page:
     """The locations of entries through `until`, and the indexes whose bodies are needed, with or without a location."""
@@ -92,13 +99,15 @@ def read_page(store: Store, view: View, shard: int, after: int, last: int) -> Pa
     return Page(until, tuple(item for item in locations if item[0] <= until), frozenset(needed))
 
 
-def read_pages(store: Store, log: NodeLog, shard: int, state: State) -> Iterator[Page]:
-    """Yield all pages of a shard. Each is read when it is asked for."""
-    after = first_location(store, shard, log.durable(shard).storage_id) - 1
-    while after < INDEX_MAX:
-        page = read_page(store, state.view, shard, after, last_location(store, log, shard, state.generation))
-        yield page
-        after = page.until
+def read_pages(store: Store, log: NodeLog, shard: int, state: State, spans: Iterable[IndexSpan]) -> Iterator[Page]:
+    """Yield the pages of a shard that cover `spans`, which may overlap. Each is read once, when it is asked for."""
+    after = 0
+    for span in sorted(spans):
+        after = max(after, span.after)
+        while after < span.until:
+            page = read_page(store, state.view, shard, after, last_location(store, log, shard, state.generation))
+            yield page
+            after = page.until
 
 
 def settle(log: NodeLog, shard: int, state: State, generation: int) -> Iterator[bool]:

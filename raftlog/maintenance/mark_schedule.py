@@ -67,13 +67,13 @@ class MarkSchedule:
 
     def _mark(self, candidates: Mapping[int, Usage], marker: Marker) -> Generator[bool]:
         self._unvisited = self._unvisited & candidates.keys() or set(candidates)
-        segments: list[int] = []
+        segments: dict[int, Usage] = {}
         entries = 0
         for number in sorted(self._unvisited, key=lambda number: (-candidates[number].entry_bytes, number)):
             entries += candidates[number].entries
             if segments and entries > ENTRIES_MAX:
                 break
-            segments.append(number)
+            segments[number] = candidates[number]
         if segments:
             self.marks = yield from marker.run(segments)
             self._unvisited -= self.marks.live_bytes.keys()

@@ -13,12 +13,13 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter, defaultdict
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 
 from tallymq.raftlog.errors import TooManyTombstones
 from tallymq.raftlog.maintenance.entry_locations import State, read_pages
+from tallymq.raftlog.maintenance.segment_choice import Usage, spans_of
 from tallymq.raftlog.storage.keys import state_range_end
 from tallymq.raftlog.storage.locations import Location
 from tallymq.raftlog.storage.snapshot_view import SnapshotView
@@ -100,7 +101,7 @@ class Marker:
         self._keeps_decided = keeps_decided
         self._marks = Marks()
 
-    def run(self, segments: Sequence[int]) -> Generator[bool, None, Marks]:
+    def run(self, segments: Mapping[int, Usage]) -> Generator[bool, None, Marks]:
         """Mark as many of the first segments as the limit allows. Yield wherever the caller may pause."""
         # The entries in these segments, by shard and index.
         locations = defaultdict[int, dict[int, Location]](dict)
@@ -108,7 +109,7 @@ class Marker:
         references = Counter(dict.fromkeys(segments, 0))
         live_bytes = Counter[int]()
         for shard, state in sorted(self._states.items()):
-            for page in read_pages(self._store, self._log, shard, state):
+            for page in read_pages(self._store, self._log, shard, state, spans_of(segments.values(), shard)):
                 for index, location in page.locations:
                     if location.segment in references:
                         locations[shard][index] = location

@@ -13,6 +13,7 @@
   would never finish. While released segments remain on disk, all passes share that one budget: a pin may last for
   hours, and the copies would fill the disk.
 - A pass starts at the first location found by the previous pass, so the deleted prefix is never rescanned.
+- A pass reads every other location once. Marking and copying then read only where it has found their segments.
 
 `step` runs the work in small slices. An interrupted pass is harmless, because the next one rereads everything from the
 store.
@@ -27,6 +28,7 @@ from itertools import takewhile
 from tallymq.raftlog.apply.state_format import SPARSE_LOG_FORMAT, format_of
 from tallymq.raftlog.maintenance.copying import Copier
 from tallymq.raftlog.maintenance.entry_locations import (
+    IndexSpan,
     State,
     Switched,
     first_location,
@@ -72,6 +74,11 @@ class _Survey:
         if (usage := self.segments.get(location.segment)) is not None:
             usage.live_bytes += HEADER_BYTES + location.length
             usage.entries += 1
+
+    def note_page(self, shard: int, span: IndexSpan, numbers: set[int]) -> None:
+        """Record the segments to which a page's remaining locations point."""
+        for number in numbers & self.segments.keys():
+            self.segments[number].add_span(shard, span)
 
     def keep_for_raft(self, shard: int, index: int, location: Location) -> None:
         """Record an entry above the base."""
@@ -244,6 +251,7 @@ class Reclaiming:
                 # Reread this page and retry. Restarting the pass could cost hours.
                 yield True
                 continue
+            numbers = set()
             for index, location in page.locations:
                 if index > base_index:
                     survey.keep_for_raft(shard, index, location)
@@ -252,6 +260,8 @@ class Reclaiming:
                 else:
                     continue
                 first = min(first, index)
+                numbers.add(location.segment)
+            survey.note_page(shard, IndexSpan(after, page.until), numbers)
             first = min(first, min(page.needed, default=INDEX_MAX))
             after, is_last = page.until, page.is_last
             yield True
@@ -284,7 +294,8 @@ class Reclaiming:
 
     def _compact_prefix(self, eligible: Mapping[int, Usage]) -> Iterator[bool]:
         chosen = oldest(eligible, self._share(), self._budget())
-        kept = yield from self.copier.empty({each for each in chosen if eligible[each].entries}, self._marking.marks, 0)
+        used = {number: eligible[number] for number in chosen if eligible[number].entries}
+        kept = yield from self.copier.empty(used, self._marking.marks, 0)
         self._release({number: eligible[number] for number in takewhile(lambda number: number not in kept, chosen)})
 
     def _compact_anywhere(self, eligible: Mapping[int, Usage], slices: int) -> Iterator[bool]:
@@ -301,7 +312,7 @@ class Reclaiming:
         for number in marks.live_bytes.keys() & used.keys():
             used[number].live_bytes = min(used[number].live_bytes, marks.live_bytes[number])
         chosen = self._choose(used)
-        kept = yield from self.copier.empty(set(chosen), marks, self.erase_before)
+        kept = yield from self.copier.empty({number: used[number] for number in chosen}, marks, self.erase_before)
         self._marking.note_chosen(chosen)
         self._release({number: used[number] for number in chosen if number not in kept})
 

@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+
+from tallymq.raftlog.maintenance.entry_locations import IndexSpan
 
 BUDGET_SHARE = 4
 """Only a single segment may take more than the budget divided by this. Copies would otherwise make a nearly full disk
@@ -21,6 +23,15 @@ class Usage:
     copied_bytes: int = 0
     live_bytes: int = 0
     entries: int = 0
+    spans: dict[int, list[IndexSpan]] = field(default_factory=dict)
+    """By shard, the indexes among which the live entries are. An old segment never gains an entry."""
+
+    def add_span(self, shard: int, span: IndexSpan) -> None:
+        """Record that a page has live entries of the segment. Pages must come in order."""
+        spans = self.spans.setdefault(shard, [])
+        if spans and spans[-1].until == span.after:
+            span = IndexSpan(spans.pop().after, span.until)
+        spans.append(span)
 
     @property
     def entry_bytes(self) -> float:
@@ -37,6 +48,11 @@ class Usage:
             return True
         is_compacted = self.live_bytes >= self.copied_bytes > self.size_bytes // 3
         return self.live_bytes <= share * self.size_bytes and not is_compacted
+
+
+def spans_of(segments: Iterable[Usage], shard: int) -> list[IndexSpan]:
+    """Return the indexes of a shard among which all live entries of these segments are."""
+    return [span for usage in segments for span in usage.spans.get(shard, ())]
 
 
 def emptiest(segments: Mapping[int, Usage], budget: int) -> list[int]:

@@ -183,3 +183,14 @@ def test_one_old_message_does_not_distort_the_backlog_estimate(oldest_bytes: int
             pairs[body_key(index)] = b"\1"
     store = MemoryStore(pairs.items())
     assert 0.8 * backlog * length < sum(about_bytes(store, store, 3, 1, count)) < 1.3 * backlog * length + oldest_bytes
+
+
+def test_copying_reads_only_the_locations_near_those_of_its_segments(monkeypatch: pytest.MonkeyPatch) -> None:
+    """All bodies stay but those around the entry 45, whose segment is then the only one that is worth compacting."""
+    shard = OneShard(*range(1, 41), 45, *range(51, COUNT + 1))
+    shard.reclaim(passes=1)
+    starts = [first for first, _ in looked_at(shard, monkeypatch, lambda each: each.reclaim(passes=1))]
+    assert shard.reclaiming.copier.copied_bytes
+    # A page takes two reads. The survey reads every page, and so does marking, because all these entries are large.
+    assert starts.count(2 * SPAN + 1) == starts.count(7 * SPAN + 1) == 4
+    assert starts.count(4 * SPAN + 1) == 6
