@@ -1,10 +1,11 @@
-"""Publish through one front as fast as it answers: `python -m benchmarks.flood FRONT ADDRESS TOPIC SECONDS`.
+"""Publish through one front as fast as it answers: `python -m benchmarks.flood FRONT ADDRESS TOPIC SECONDS CALLERS`.
 
 The access key, if any, is in TALLYMQ_CREDENTIAL. Prints a line once all callers run, and at the end the number of
 requests that succeeded.
 """
 
 import asyncio
+import json
 import os
 import sys
 import time
@@ -22,6 +23,7 @@ from tests.service.features.remoting import raw as remoting
 from tests.service.fronts.rocketmq.support import signed
 
 CALLERS, FRAME_RECORDS, BODY = 32, 16, bytes(256)
+BATCH_MESSAGES = 1_000
 Send = Callable[[], Awaitable[bool]]
 """Makes one request, and returns whether it succeeded."""
 
@@ -44,9 +46,12 @@ class Callers:
 
         return send
 
-    async def simple(self) -> Send:
+    async def simple_batch(self) -> Send:
+        return await self.simple(BATCH_MESSAGES)
+
+    async def simple(self, count: int = 1) -> Send:
         call = (await self._channel()).unary_unary("/tallymq.v1.Broker/Send")
-        request = broker_pb2.SendRequest(messages=[{"topic": self._topic, "body": BODY}]).SerializeToString()
+        request = broker_pb2.SendRequest(messages=[{"topic": self._topic, "body": BODY}] * count).SerializeToString()
 
         async def send() -> bool:
             return await call(request, metadata=self._metadata).code() == grpc.StatusCode.OK
@@ -54,10 +59,18 @@ class Callers:
         return send
 
     async def http(self) -> Send:
+        return await self._post(f"topics/{self._topic}/messages", BODY)
+
+    async def http_batch(self) -> Send:
+        messages = [{"topic": self._topic, "key": f"k{number}", "json": number} for number in range(BATCH_MESSAGES)]
+        return await self._post("messages", json.dumps({"messages": messages}).encode(), "application/json")
+
+    async def _post(self, path: str, body: bytes, content_type: str = "application/octet-stream") -> Send:
+        headers = {"Content-Type": content_type}
         session = await self._stack.enter_async_context(aiohttp.ClientSession(headers=self._metadata))
 
         async def send() -> bool:
-            async with session.post(f"http://{self._address}/v1/topics/{self._topic}/messages", data=BODY) as reply:
+            async with session.post(f"http://{self._address}/v1/{path}", data=body, headers=headers) as reply:
                 await reply.read()
                 return reply.ok
 
@@ -101,11 +114,11 @@ class Callers:
         return await self._stack.enter_async_context(grpc.aio.insecure_channel(self._address))
 
 
-async def flood(front: str, address: str, topic: str, seconds: float) -> int:
+async def flood(front: str, address: str, topic: str, seconds: float, caller_count: int) -> int:
     """Return the number of requests that succeeded."""
     async with AsyncExitStack() as stack:
         callers = Callers(address, topic, os.environ.get("TALLYMQ_CREDENTIAL", ""), stack)
-        sends = [await getattr(callers, front)() for _ in range(CALLERS)]
+        sends = [await getattr(callers, front)() for _ in range(caller_count)]
         print("flooding", flush=True)
         until_s = time.monotonic() + seconds
 
@@ -119,4 +132,4 @@ async def flood(front: str, address: str, topic: str, seconds: float) -> int:
 
 
 if __name__ == "__main__":
-    print(asyncio.run(flood(*sys.argv[1:4], float(sys.argv[4]))))
+    print(asyncio.run(flood(*sys.argv[1:4], float(sys.argv[4]), int(sys.argv[5]))))

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks.flood import Callers
+from benchmarks.flood import CALLERS, Callers
 from benchmarks.measure import limit_s, module
 from tallymq import Tally
 from tallymq.admin import AccessKey, Grant
@@ -26,8 +26,9 @@ QUIET_PER_S = 100
 QUIET, NOISY = "quiet/events", "noisy/events"
 
 
-def measure(folder: Path, seconds: float, warm_up_s: float) -> dict[str, float]:
-    """Return the facts of the row."""
+@contextmanager
+def cluster_with_all_fronts(folder: Path) -> Iterator[Cluster]:
+    """Start three nodes with one shard."""
     folder.mkdir()
     (folder / "secrets.key").touch(0o600)
     (folder / "secrets.key").write_text(secrets.token_hex(32))
@@ -35,6 +36,12 @@ def measure(folder: Path, seconds: float, warm_up_s: float) -> dict[str, float]:
         for node in cluster.nodes:
             node.environment = {name: f"127.0.0.1:{free_port()}" for name in LISTENERS.values()}
         cluster.start()
+        yield cluster
+
+
+def measure(folder: Path, seconds: float, warm_up_s: float) -> dict[str, float]:
+    """Return the facts of the row."""
+    with cluster_with_all_fronts(folder) as cluster:
         leader = cluster.node(cluster.wait_leaders()[0])
         with Tally(cluster.url) as tally:
             keys = {topic: add_tenant(tally, topic) for topic in (QUIET, NOISY)}
@@ -66,11 +73,13 @@ def add_tenant(tally: Tally, topic: str) -> str:
 
 
 @contextmanager
-def flooding(node: Node, front: str, key: str, seconds: float) -> Iterator[list[int]]:
+def flooding(
+    node: Node, front: str, key: str, seconds: float, callers: int = CALLERS, *, must_succeed: bool = True
+) -> Iterator[list[int]]:
     """Flood a front from another process. After the block, the list holds the number of requests that succeeded."""
-    others = {"http": f"{node.host}:{node.metrics_port}"}
+    others = dict.fromkeys(("http", "http_batch"), f"{node.host}:{node.metrics_port}")
     others |= {each: node.environment[name] for each, name in LISTENERS.items()}
-    command = module("benchmarks.flood", front, others.get(front, node.client_address), NOISY, seconds)
+    command = module("benchmarks.flood", front, others.get(front, node.client_address), NOISY, seconds, callers)
     done: list[int] = []
     with subprocess.Popen(
         command, stdout=subprocess.PIPE, text=True, env=os.environ | {"TALLYMQ_CREDENTIAL": key}
@@ -82,7 +91,7 @@ def flooding(node: Node, front: str, key: str, seconds: float) -> Iterator[list[
             done.append(int(child.communicate(timeout=limit_s(seconds))[0] or 0))
         finally:
             child.kill()
-    if not done[0]:
+    if must_succeed and not done[0]:
         raise RuntimeError(f"no request of the flood of {front} succeeded")
 
 
@@ -94,6 +103,11 @@ def cpu_us(node: Node, front: str, key: str, seconds: float) -> float:
 
 
 async def quiet_p99_ms(node: Node, key: str, seconds: float, warm_up_s: float) -> float:
+    latencies_ms = await quiet_latencies_ms(node, key, seconds, warm_up_s)
+    return round(statistics.quantiles(latencies_ms, n=100, method="inclusive")[-1], 2)
+
+
+async def quiet_latencies_ms(node: Node, key: str, seconds: float, warm_up_s: float) -> list[float]:
     """Publish at a steady rate through the simple API. A latency counts from when its request was due."""
     async with AsyncExitStack() as stack:
         send, began_s = await Callers(node.client_address, QUIET, key, stack).simple(), time.monotonic()
@@ -108,5 +122,4 @@ async def quiet_p99_ms(node: Node, key: str, seconds: float, warm_up_s: float) -
             due_s = began_s + number / QUIET_PER_S
             await asyncio.sleep(due_s - time.monotonic())
             tasks.append(asyncio.create_task(timed(due_s)))
-        latencies = (await asyncio.gather(*tasks))[skipped:]
-    return round(statistics.quantiles(latencies, n=100, method="inclusive")[-1], 2)
+        return (await asyncio.gather(*tasks))[skipped:]

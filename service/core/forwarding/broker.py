@@ -47,6 +47,7 @@ from tallymq.service.core.consume.sink import Sink
 from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.forwarding.cut_off import CutOffShards
 from tallymq.service.core.forwarding.directory import Directory
+from tallymq.service.core.forwarding.known_waits import KnownWaits
 from tallymq.service.core.forwarding.lost_fetches import LostFetches
 from tallymq.service.core.forwarding.poller import SLOW_S, Poller, Waiter
 from tallymq.service.core.forwarding.router import Router
@@ -129,6 +130,7 @@ class ForwardingBroker:
             call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
         )
         self.handler_watches = HandlerWatches(call.bind(Messaging.watch_handler))
+        self.known_waits = KnownWaits(directory)
         self._identities = Identities(random)
         self._described: set[tuple[str, str, str]] = set()
         """Principals with their credentials, each with a topic whose route a node has given it."""
@@ -232,6 +234,8 @@ class ForwardingBroker:
         try:
             return await self.router.call(shard, operation, (principal, frame), {})
         except Refused as error:
+            if shard is not None:
+                self.known_waits.note(principal.name, shard, error, is_prepare=isinstance(frame, HalfFrame))
             for name in topics if error.name in STALE_TOPIC else ():
                 self.directory.forget(name)
             raise

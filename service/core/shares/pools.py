@@ -8,6 +8,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 
 from tallymq.service.core.errors import Error
 from tallymq.service.core.shares.pool import Shares
+from tallymq.service.core.shares.refusals import Refusals
 from tallymq.service.core.shares.turns import Turns
 
 REQUEST_BYTES_DEFAULT = 512 << 20
@@ -23,6 +24,7 @@ class Pools:
         self.turns = Turns()
         self.deferred_turns = Turns()
         """For new sessions, new subscriptions and route requests, which always take turns."""
+        self.refusals = Refusals()
         self._is_administrator = is_administrator
         self._memory_limits: dict[Shares, int] = {}
         self._divisor = 1

@@ -157,6 +157,13 @@ class SimpleBroker:
             )
         return replace(prepared, database=database)
 
+    async def delay_refused_batch(self, principal: Principal, outcomes: Sequence[object]) -> Sequence[object]:
+        """Return the outcomes of a batch of prepares. If all are refusals, delay them like that of a single call."""
+        errors = [each for each in outcomes if isinstance(each, Refused)]
+        if len(errors) < len(outcomes):
+            return outcomes
+        return await self._forwarding.pools.refusals.all_delayed(principal.name, errors, cost=len(errors))
+
     async def prepare_reserved(
         self,
         principal: Principal,

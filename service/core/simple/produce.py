@@ -22,6 +22,7 @@ from tallymq.proto.favoured_queues import FAVOUR_ABOVE_NODES, favoured_queue
 from tallymq.proto.request_ids import REQUEST_ID_BYTES_MAX, fingerprint, spread_of
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.forwarding.broker import STALE_TOPIC, ForwardingBroker
+from tallymq.service.core.shares.refusals import cost_of
 from tallymq.service.core.simple.coalescing import Coalescer
 from tallymq.service.core.simple.deadlines import Deadlines
 from tallymq.service.core.simple.errors import not_definite, outcomes, without_frames
@@ -141,7 +142,7 @@ class Producer:
             accepted, position = await self._prepares.submit(target, batch)
             return self._prepared(group, Slot(accepted, position, duplicate=False))
 
-        return await self._store(principal, group, messages, request_id, store)
+        return await self._store(principal, group, messages, request_id, store, in_batch=in_batch)
 
     async def _prepare_single(
         self, key: FrameKey, single: Single, alone: Callable[[], Awaitable[Prepared]], *, may_share: bool
@@ -248,6 +249,31 @@ class Producer:
         request_id: str,
         store: Callable[[list[Part], Request | None, int], Awaitable[_Result]],
         queue: int | None = None,
+        *,
+        in_batch: bool = False,
+    ) -> _Result:
+        """Store the messages, and keep it cheap to refuse a caller that ignores retry times."""
+        refusals = self._forwarding.pools.refusals
+        try:
+            # Only a large call is worth refusing from memory, which misses a limit that was just raised.
+            if refusals.is_over_budget(principal.name) and _cost(messages) > 1:
+                topics = {message.topic for message in messages}
+                self._forwarding.known_waits.check(principal.name, topics, is_prepare=bool(group))
+            return await self._place_and_store(principal, group, messages, request_id, store, queue)
+        except Refused as error:
+            if in_batch:
+                # A delay would hold up the batch's other results. See `SimpleBroker.delay_refused_batch`.
+                raise
+            raise await refusals.delayed(principal.name, error, _cost(messages)) from None
+
+    async def _place_and_store(
+        self,
+        principal: Principal,
+        group: str,
+        messages: Sequence[Message],
+        request_id: str,
+        store: Callable[[list[Part], Request | None, int], Awaitable[_Result]],
+        queue: int | None,
     ) -> _Result:
         """Validate and place the messages, then `store` them. `group` is empty for a send."""
         now_ms = self._forwarding.directory.clock_ms()
@@ -367,6 +393,10 @@ class Producer:
         ids = _message_ids(parts, [_nth_identity(accepted.identity, nth) for nth in range(len(parts))])
         transaction_id = self._tokens.transaction_id(group, _handle(accepted))
         return Prepared(transaction_id, ids[0], ids, duplicate=accepted.identity != identity)
+
+
+def _cost(messages: Sequence[Message]) -> int:
+    return cost_of(len(messages), sum([len(message.body) for message in messages]))
 
 
 def _shareable(parts: list[Part], request: Request | None) -> EncodedBatch | None:

@@ -7,13 +7,16 @@ from functools import partial
 
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.broker_logic import broadcast, decoding, encoding
+from tallymq.proto.broker_logic.model import Frame
 from tallymq.service.config.settings import ServerSettings
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.access.policy import tenant_of
 from tallymq.service.core.api import AnyBroker, Core
+from tallymq.service.core.errors import Refused
 from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.routing import ROUTE_TOPICS_MAX
 from tallymq.service.core.shares.byte_window import ByteWindow
+from tallymq.service.core.shares.refusals import cost_of
 from tallymq.service.fronts.grpc.calls import Calls, GenericHandler
 from tallymq.service.fronts.grpc.fields import (
     READ_REQUEST_BYTES_MAX,
@@ -80,12 +83,23 @@ class Messaging:
     async def publish(self, request: frames_pb2.PublishRequest, principal: Principal) -> messaging_pb2.PublishReply:
         """Store messages that become visible at once."""
         frame = decoding.frame_of(request, request.ByteSize())
-        return encoding.publish_reply(await self._broker.publish(principal, frame))
+        try:
+            return encoding.publish_reply(await self._broker.publish(principal, frame))
+        except Refused as error:
+            raise await self._delayed(principal, error, frame) from None
 
     async def prepare(self, request: frames_pb2.PrepareRequest, principal: Principal) -> messaging_pb2.PrepareReply:
         """Store half messages."""
         frame = decoding.half_frame_of(request, request.ByteSize())
-        return encoding.prepare_reply(frame.is_cross_shard, await self._broker.prepare(principal, frame))
+        try:
+            return encoding.prepare_reply(frame.is_cross_shard, await self._broker.prepare(principal, frame))
+        except Refused as error:
+            raise await self._delayed(principal, error, frame) from None
+
+    async def _delayed(self, principal: Principal, error: Refused, frame: Frame) -> Refused:
+        message_count = sum([len(batch.record_lengths) for batch in frame.batches])
+        size_bytes = sum([len(batch.records) for batch in frame.batches])
+        return await self._core.pools.refusals.delayed(principal.name, error, cost_of(message_count, size_bytes))
 
     async def commit(self, request: messaging_pb2.CommitRequest, principal: Principal) -> messaging_pb2.CommitReply:
         """Commit half messages."""

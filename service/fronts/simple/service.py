@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import Any
 
 from msgspec.structs import asdict
 
@@ -108,24 +107,25 @@ class _Handlers:
         check_items(len(request.transactions), 1, TRANSACTIONS_MAX, "transactions")
         check_items(sum([len(each.messages) for each in request.transactions]), 0, MESSAGES_MAX, "messages")
         prepare = partial(self.prepare, principal=principal, in_batch=True)
-        return broker_pb2.PrepareBatchReply(results=await self._results("Prepare", prepare, request.transactions))
+        outcomes = await self._simple.delay_refused_batch(principal, await run_batch(prepare, request.transactions))
+        return broker_pb2.PrepareBatchReply(results=self._results("Prepare", outcomes))
 
     async def commit_batch(self, request: broker_pb2.EndBatchRequest, principal: Principal) -> broker_pb2.EndBatchReply:
         commit = partial(self.commit, principal=principal, in_batch=True)
-        return broker_pb2.EndBatchReply(results=await self._results("Commit", commit, request.transactions))
+        outcomes = await run_batch(commit, request.transactions)
+        return broker_pb2.EndBatchReply(results=self._results("Commit", outcomes))
 
     async def rollback_batch(
         self, request: broker_pb2.EndBatchRequest, principal: Principal
     ) -> broker_pb2.EndBatchReply:
         rollback = partial(self.rollback, principal=principal, in_batch=True)
-        return broker_pb2.EndBatchReply(results=await self._results("Rollback", rollback, request.transactions))
+        outcomes = await run_batch(rollback, request.transactions)
+        return broker_pb2.EndBatchReply(results=self._results("Rollback", outcomes))
 
-    async def _results(
-        self, method: str, handle: Callable[[Any], Awaitable[object]], requests: Sequence[object]
-    ) -> list[dict[str, object]]:
+    def _results(self, method: str, outcomes: Sequence[object]) -> list[dict[str, object]]:
         """Return the results of a batch. The metrics also count each of its transactions as a call of `method`."""
         results: list[dict[str, object]] = []
-        for outcome in await run_batch(handle, requests):
+        for outcome in outcomes:
             if isinstance(outcome, Refused):
                 self._core.metrics.count_call(f"Broker.{method}", outcome.name)
                 results.append({"error": _error_message(outcome)})
