@@ -87,7 +87,7 @@ def test_an_erasure_covers_the_newest_segment_and_the_tail_that_is_kept_for_foll
 def test_an_erasure_takes_many_scans_and_drops_the_marks_from_before_it(pair, monkeypatch, limit):
     monkeypatch.setattr(*limit, 1)
     # The first scan pauses after it has read the references.
-    monkeypatch.setattr(mark_schedule, "SLICES_MIN", 3)
+    monkeypatch.setattr(mark_schedule, "SLICES_MIN", 2)
     orders = flood(pair.a)
     compaction = run_passes(pair.a, compaction_of(pair.a), 3)
     assert compaction.has_work
