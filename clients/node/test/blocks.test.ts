@@ -1,9 +1,9 @@
 // The wait for rows that another session holds, on each adapter. The conformance suite has the rest.
 import assert from "node:assert/strict";
 import { type TestContext, test } from "node:test";
-import { STACKS, VARIANTS } from "./stacks.js";
+import { open, STACKS, VARIANTS } from "./stacks.js";
 import { Starter } from "./starter.js";
-import { IS_POSTGRES, latch, Service, waitFor } from "./support.js";
+import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 const ALL_STACKS = IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS;
 const WAIT_SETTING = IS_POSTGRES ? "current_setting('lock_timeout')" : "CONCAT(@@innodb_lock_wait_timeout)";
@@ -61,6 +61,8 @@ async function startBlocked(t: TestContext, stack: string) {
 }
 
 async function onEachStack(t: TestContext, check: (t: TestContext, stack: string) => Promise<void>): Promise<void> {
+  // Loading an ORM blocks the event loop, which on a busy machine would time out the logins of the others.
+  for (const stack of ALL_STACKS) await (await open(stack, DATABASE_URL)).close();
   await Promise.all(ALL_STACKS.map((stack) => t.test(stack, (t) => check(t, stack))));
 }
 
