@@ -10,7 +10,6 @@ import pytest
 
 from tallymq import Retry, Tally
 from tallymq.admin import AccessKey, Grant
-from tallymq.cli.admin import CommandAdmin
 from tallymq.cli.apply import files
 from tallymq.exceptions import Unauthenticated
 from tests.support.cli.outcome import Outcome, Tallymq
@@ -53,6 +52,17 @@ class Site:
         assert repeat.code == 0, repeat.out + repeat.err
         return applied
 
+    def expect_no_audit_record(self, *texts: str, key: str = "root.key") -> None:
+        before = self._audited_until_now()
+        repeat = self.apply(*texts, key=key)
+        assert repeat.code == 0, repeat.out + repeat.err
+        assert self._audited_until_now()[1:] == before
+
+    def _audited_until_now(self) -> list[tuple[str, str]]:
+        """Return the records, newest first. The first is a marker, which is stored after all earlier changes."""
+        self.tally.admin.create_group(f"marker-{secrets.token_hex(4)}")
+        return [(each.action, each.resource) for each in self.tally.admin.list_audit_records(limit=1_000)]
+
 
 @pytest.fixture(scope="module")
 def root_key(cluster):
@@ -66,7 +76,7 @@ def site(bare_cli, cluster, root_key, tmp_path):
         yield Site(bare_cli, cluster, tmp_path, tally, f"n{secrets.token_hex(4)}")
 
 
-def test_the_guides_files_are_applied_in_order_and_a_repeat_changes_nothing(site, monkeypatch):
+def test_the_guides_files_are_applied_in_order_and_a_repeat_changes_nothing(site):
     shop, staging = re.findall(r"```toml\n(.*?)```", GUIDE, re.DOTALL)
     texts = (shop, staging.replace("shop-staging", "tests"))
     admin = site.tally.admin
@@ -84,14 +94,7 @@ def test_the_guides_files_are_applied_in_order_and_a_repeat_changes_nothing(site
     assert admin.describe_group("mailer").group.topic_options["orders"].tags == "paid || refunded"
     assert Grant("decide", "producer_group", "checkout") in admin.describe_user("checkout").grants
 
-    run_operation = CommandAdmin._run
-    writes = []
-    monkeypatch.setattr(
-        CommandAdmin, "_run", lambda self, start: writes.append(self._writes) or run_operation(self, start)
-    )
-    assert site.apply(*texts).code == 0
-    assert writes
-    assert not any(writes)
+    site.expect_no_audit_record(*texts)
 
 
 def test_the_guide_lists_every_key():
@@ -135,6 +138,80 @@ def test_every_setting_can_be_created_and_changed(site):
     group = site.tally.admin.describe_group(f"{site.name}/g").group
     assert group.topic_settings[f"{site.name}/t"].backoff_max == timedelta(minutes=3)
     assert site.tally.admin.describe_user(f"{site.name}/u").keys[0].expires_time is not None
+
+
+def test_every_spelling_of_no_limit_converges(site):
+    limited = """
+        [tenants.$]
+        max-rate = 5
+        [topics."$/t"]
+        retention-bytes = "1GB"
+        max-rate = 5
+        [groups."$/g"]
+        max-rate = "7/h"
+        expire-after = "1d"
+        keep-dead-letters = "forever"
+        topics."$/t" = { max-rate = "120/m", tags = "b||a", where = "a = 1" }
+    """
+    unlimited = """
+        [tenants.$]
+        max-rate = "off"
+        [topics."$/t"]
+        retention-bytes = 0
+        max-rate = "off"
+        [topics."$/mail"]
+        priority = true
+        queues = 2
+        [groups."$/g"]
+        max-rate = "off"
+        expire-after = "never"
+        keep-dead-letters = "default"
+        topics."$/t" = { max-rate = "off", tags = "*", where = "" }
+    """
+    site.expect_applied(limited)
+    site.expect_applied(unlimited, flags="--yes")
+
+
+def test_a_topics_lease_stays_when_that_of_its_group_changes(site):
+    text = '[groups.$]\nlease = "{}"\n[groups.$.topics.$]\nattempts = 3\nlease = "30s"'
+    site.expect_applied('[groups.$]\ntopics = ["$"]')
+    site.expect_applied(text.format("30s"))
+    site.expect_applied(text.format("5m"))
+
+
+def test_a_changed_filter_needs_yes_also_where_the_group_holds_nothing(site):
+    site.expect_applied("[topics.$]\n[groups.$]")
+    assert site.run("group", "update", site.name, "--topic", site.name, "--tags", "paid").code == 0
+    refused = site.apply('[groups.$.topics.$]\ntags = "refunded"')
+    assert refused.code == 2
+    assert "tags: paid -> refunded  [needs --yes" in refused.out
+    site.expect_applied('[groups.$.topics.$]\ntags = "paid"')
+    assert site.tally.admin.describe_group(site.name).group.held_topics == (site.name,)
+
+
+def test_a_tenants_administrator_applies_all_but_quotas(site):
+    tenant = f"""
+        [tenants.$]
+        max-topics = 9
+        [users."$/admin"]
+        keys = ["{site.make_key("tenant.key")}"]
+        grants = [{{ role = "admin", tenant = "$" }}]
+    """
+    shop = f"""
+        [topics."$/orders"]
+        [groups."$/billing"]
+        topics = ["$/orders"]
+        [users."$/billing"]
+        keys = ["{site.make_key("billing.key")}"]
+        grants = [{{ role = "consumer", topic = "$/orders", group = "$/billing" }}]
+    """
+    site.expect_applied(tenant)
+    refused = site.apply(tenant, shop + "max-rate = 5", key="tenant.key")
+    assert refused.code == 4
+    assert f"{site.name}/billing" not in site.tally.admin.list_groups()
+
+    assert site.apply(tenant, shop, key="tenant.key").code == 0
+    site.expect_no_audit_record(tenant, shop, key="tenant.key")
 
 
 def test_settings_that_no_file_names_and_other_objects_stay(site):
@@ -302,6 +379,7 @@ def test_another_cluster_is_left_alone(site):
         ("[topics.'a b']", "not a legal name"),
         ("[groups.g.topics.a]\nwhere = 'amount >'", "groups.g: topics.a: "),
         (f"[users.u]\nkeys = ['TMQAAAAAAAAAAAAAAAA:{HASH}']", "replace that key"),
+        ("[users.u]\nmax-topics = 5", "only a tenant's user"),
         ("[users.u]\ngrants = [{role = 'producer'}]", "Say on what"),
         ("[users.u]\ngrants = [{permission = 'decide', topic = 'a'}]", "no permission decide on a topic"),
     ],

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from difflib import get_close_matches
 from functools import partial
 
-from tallymq.admin import Grant, User
+from tallymq.admin import AuthStatus, Grant, User
 from tallymq.cli.apply.files import KEYS_MAX, TENANT_OPTIONS, USER_OPTIONS, Settings
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
@@ -47,14 +47,16 @@ def plan_users(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
     with suppress(*() if declared else (Failure,)):
         found = {each.name: each for each in run.reader.list_users()}
     plan.note_names("user", declared, found)
+    if not declared:
+        return
+    caller = run.reader.auth_status()
     for name, wanted in declared.items():
         user = found.get(name) or _require_absent(run, name)
         _plan_keys(run, plan, user, wanted)
         _plan_grants(run, plan, user, wanted["grants"])
-        _plan_quotas(run, plan, user, wanted)
-    if declared:
-        _check_key_ids(plan, declared, found.values())
-        _check_lockout(run, plan, declared, found)
+        _plan_quotas(run, plan, caller, user, wanted)
+    _check_key_ids(plan, declared, found.values())
+    _check_lockout(plan, caller, declared, found)
 
 
 def _require_absent(run: Run, name: str) -> User:
@@ -139,7 +141,7 @@ def _warn_of_producer_group(plan: Plan, name: str, pattern: str) -> None:
             plan.warnings.append(f"A grant of {name} names the producer group {pattern}. Is {near} meant?")
 
 
-def _plan_quotas(run: Run, plan: Plan, user: User, wanted: Settings) -> None:
+def _plan_quotas(run: Run, plan: Plan, caller: AuthStatus, user: User, wanted: Settings) -> None:
     quotas = {name: value for name, value in wanted.items() if name not in ("keys", "grants", "expires_ms")}
     if not quotas:
         return
@@ -149,6 +151,9 @@ def _plan_quotas(run: Run, plan: Plan, user: User, wanted: Settings) -> None:
     is_new = not user.keys and not user.grants and bool(wanted["keys"] or wanted["grants"])
     # A new user gets the default quotas with its first key or grant, so it needs all of its own.
     if changed := differing(quotas, None if is_new else current):
+        # This step would fail at each repeat, and the revocations come after it.
+        if caller.mode != "off" and _ADMINISTRATOR not in caller.grants:
+            plan.refusals.append(f"user {user.name}: only an administrator of the cluster may change quotas.")
         changes = changes_of(USER_OPTIONS, changed, None if is_new else current)
         _add(plan, Phase.GRANTS, "update", user, changes, partial(run.writer.update_user_quotas, user.name, **changed))
 
@@ -161,9 +166,8 @@ def _check_key_ids(plan: Plan, declared: dict[str, Settings], found: Iterable[Us
             plan.refusals.append(f"the key {key_id} would belong to {count} users. Make a key for each.")
 
 
-def _check_lockout(run: Run, plan: Plan, declared: dict[str, Settings], found: dict[str, User]) -> None:
+def _check_lockout(plan: Plan, status: AuthStatus, declared: dict[str, Settings], found: dict[str, User]) -> None:
     """Refuse a plan after which the caller could not repeat it, or no administrator could sign in."""
-    status = run.reader.auth_status()
     if caller := declared.get(status.principal or ""):
         own_keys = {key.key_id for each in found.values() if each.name == status.principal for key in each.keys}
         if status.credential in own_keys - caller["keys"].keys():

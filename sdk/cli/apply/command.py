@@ -76,7 +76,7 @@ def _make_plan(run: Run, declared: files.Declared) -> Plan:
 def _stopped(failure: Failure, title: str, done_count: int, count: int) -> Failure:
     failure.message = f"{title}: {failure.message}"
     if done_count:
-        failure.message += f" {done_count} of {count} steps are done. A repeat does the rest."
+        failure.message += f" {done_count} of {count} steps are done. Once the cause is gone, a repeat does the rest."
         failure.exit = Exit.PARTLY_DONE
         failure.definite = False
     return failure

@@ -30,6 +30,7 @@ Settings: TypeAlias = dict[str, Any]
 Options: TypeAlias = Mapping[str, click.Option]
 
 KEYS_MAX = 2
+_QUOTES_HINT = 'A name with a dot or a slash needs quotes, as in [topics."orders.eu"].'
 _KEY = re.compile(rf"({KEY_ID.pattern})(?:{user.HASH_MARK}([0-9a-fA-F]{{64}}))?")
 
 
@@ -115,7 +116,7 @@ def _entries(table: Mapping[str, Any], known: Collection[str]) -> Iterator[tuple
         key = plain_key(written).replace("_", "-")
         if key not in known:
             (nearest,) = get_close_matches(key, known, n=1, cutoff=0)
-            hint = 'A name with a dot or a slash needs quotes, as in [topics."orders.eu"].' * isinstance(value, dict)
+            hint = _QUOTES_HINT if isinstance(value, dict) else ""
             raise Failure(Exit.USAGE, f"the key {written!r} is unknown; the nearest is {nearest!r}.", hint=hint)
         if key in seen:
             raise Failure(Exit.USAGE, f"{key} is set twice.")
@@ -185,6 +186,8 @@ def _check_filter(settings: Settings) -> None:
 
 def _read_user(name: str, table: Mapping[str, Any], into: Settings) -> None:
     given = _read(table, USER_OPTIONS, into, ("keys", "grants"))
+    if "/" not in name and (into.get("stored_bytes") or into.get("topics")):
+        raise Failure(Exit.USAGE, "only a tenant's user can have max-stored or max-topics.")
     into.setdefault("keys", {})
     into.setdefault("grants", set())
     if "keys" in given:

@@ -78,17 +78,22 @@ def _plan_topic(
         # These make an override, in which the group's other settings would no longer follow the file.
         wanted = _retry_settings(of_group) | wanted
     current = None
-    if status and (topic in status.group.held_topics or any(queue.topic == topic for queue in status.queues)):
+    is_held = False
+    # A shard without a leader may hide a position, so a filter counts as changed there too.
+    if status and (topic in status.topics or status.missing_shards):
         group = status.group
+        is_held = topic in group.held_topics or any(queue.topic == topic for queue in status.queues)
         inherited = {**settings_item(group.settings), **_retry_settings(of_group)}
         settings = settings_item(group.topic_settings[topic]) if topic in group.topic_settings else inherited
         current = {**settings, **_current_options(group.topic_options.get(topic, _NO_OPTIONS))}
     changed = differing(wanted, current)
     _check_backoff(plan, f"group {name} on {topic}", (current or {}) | wanted)
-    if changed or current is None:
+    if changed or not is_held:
         changes = changes_of(GROUP_TOPIC_OPTIONS, changed, current, _FILTER_RISKS if current else None)
-        change = partial(run.writer.change_group, name, {**changed, "topic": topic}, create=True)
-        plan.steps.append(Step(Phase.GROUPS, "update" if current else "create", "group", name, changes, change, topic))
+        # An override that is given no lease follows the group's, so one that is equal today must be sent too.
+        sent = {**changed, **_retry_settings(wanted), "topic": topic}
+        change = partial(run.writer.change_group, name, sent, create=True)
+        plan.steps.append(Step(Phase.GROUPS, "update" if is_held else "create", "group", name, changes, change, topic))
 
 
 def _check_backoff(plan: Plan, title: str, settings: Settings) -> None:
