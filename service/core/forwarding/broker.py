@@ -130,7 +130,7 @@ class ForwardingBroker:
             call.bind(FilterClaims.claim_filter), call.bind(FilterClaims.hold_filter), pools
         )
         self.handler_watches = HandlerWatches(call.bind(Messaging.watch_handler))
-        self.known_waits = KnownWaits(directory)
+        self.known_waits = KnownWaits(directory, metrics)
         self._identities = Identities(random)
         self._described: set[tuple[str, str, str]] = set()
         """Principals with their credentials, each with a topic whose route a node has given it."""
@@ -235,7 +235,7 @@ class ForwardingBroker:
             return await self.router.call(shard, operation, (principal, frame), {})
         except Refused as error:
             if shard is not None:
-                self.known_waits.note(principal.name, shard, error, is_prepare=isinstance(frame, HalfFrame))
+                self.known_waits.note(principal.name, shard, error)
             for name in topics if error.name in STALE_TOPIC else ():
                 self.directory.forget(name)
             raise

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from tallymq.service.core.errors import Error, Refused
 from tallymq.txn.metadata.tenant import is_tenant
 
@@ -19,9 +21,24 @@ _UNITS = {
 }
 
 
+class Rate(NamedTuple):
+    """A quota on a rate, and whether it is a tenant's or a user's."""
+
+    quota: str
+    is_tenant: bool
+
+
 def exceeded(subject: str, quota: str, limit: int, retry_after_ms: int = RETRY_MS, topic: str = "") -> Refused:
     """Return QUOTA_EXCEEDED. `quota` is a key of `_UNITS`, and `topic` is the one that must wait."""
     who = f"tenant {subject[:-1]}" if is_tenant(subject) else f"user {subject}"
     return Refused(
         Error.QUOTA_EXCEEDED, f"{who}: {limit:,} {_UNITS[quota]}", retry_after_ms=retry_after_ms, topic=topic
     )
+
+
+def exceeded_rate(error: Refused) -> Rate | None:
+    """Return the rate that an error of `exceeded` is about, if any. Only its detail brings that from another node."""
+    for quota in ("messages_per_second", "bytes_per_second"):
+        if error.name == Error.QUOTA_EXCEEDED and error.detail.endswith(f" {_UNITS[quota]}"):
+            return Rate(quota, is_tenant=error.detail.startswith("tenant "))
+    return None

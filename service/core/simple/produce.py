@@ -7,6 +7,7 @@ frame has its own message id and is its own transaction. Concurrent decisions fo
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from random import Random
@@ -257,8 +258,8 @@ class Producer:
         try:
             # Only a large call is worth refusing from memory, which misses a limit that was just raised.
             if refusals.is_over_budget(principal.name) and _cost(messages) > 1:
-                topics = {message.topic for message in messages}
-                self._forwarding.known_waits.check(principal.name, topics, is_prepare=bool(group))
+                message_counts = Counter([message.topic for message in messages])
+                self._forwarding.known_waits.check(principal.name, message_counts)
             return await self._place_and_store(principal, group, messages, request_id, store, queue)
         except Refused as error:
             if in_batch:

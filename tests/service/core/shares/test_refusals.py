@@ -6,6 +6,7 @@ import grpc
 import pytest
 
 from tallymq.proto import broker_pb2, messaging_pb2, rocketmq_pb2
+from tallymq.proto.broker_logic.limits import RETRY_MS_MIN
 from tallymq.proto.broker_logic.topics import TopicChanges
 from tallymq.proto.broker_pb2_grpc import BrokerStub
 from tallymq.proto.messaging_pb2_grpc import MessagingStub
@@ -13,9 +14,12 @@ from tallymq.service.core.access.authorizer import SYSTEM
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding import known_waits
 from tallymq.service.core.lifecycle import deadline
+from tallymq.service.core.quotas.errors import exceeded
 from tallymq.service.core.shares import refusals
 from tallymq.service.core.shares.refusals import COST_PER_S, DELAY_MS_MAX, Refusals
 from tallymq.service.core.simple import produce
+from tallymq.service.observability.metrics import Metrics
+from tallymq.txn.model.types import NO_OPTIONS
 from tests.service.features.remoting.raw import Raw
 from tests.service.fronts.rocketmq import support as rocketmq
 from tests.support.operations import admin_of
@@ -41,7 +45,7 @@ def clock(monkeypatch):
 
 
 def over_quota(wait_ms=WAIT_MS, topic="t"):
-    return Refused(Error.QUOTA_EXCEEDED, "tenant acme", retry_after_ms=wait_ms, topic=topic)
+    return exceeded("acme/", "messages_per_second", 1, wait_ms, topic)
 
 
 async def flooded():
@@ -91,24 +95,64 @@ async def test_the_delays_end_soon_after_a_long_flood(clock):
     assert not found.is_over_budget("app")
 
 
+def told_to_wait(*errors, metrics=None):
+    """Return the waits of "app" once these errors have come from the first of topic t's two leaders."""
+    topic = SimpleNamespace(name="t", queue_shards=(0, 1), options=NO_OPTIONS)
+    directory = SimpleNamespace(leader="ab".__getitem__, topic=lambda _: topic)
+    waits = known_waits.KnownWaits(directory, metrics or Metrics())
+    for shard, error in enumerate(errors):
+        waits.note("app", shard, error)
+    return waits
+
+
+def remembered_ms(waits, principal="app", topics="t"):
+    try:
+        waits.check(principal, dict.fromkeys(topics, 100))
+    except Refused as error:
+        return error.retry_after_ms
+    return 0
+
+
 def test_a_batch_is_refused_from_memory_only_while_all_its_leaders_would_refuse_it(clock):
-    directory = SimpleNamespace(leader="ab".__getitem__, topic=lambda _: SimpleNamespace(queue_shards=(0, 1)))
-    waits = known_waits.KnownWaits(directory)
-
-    def wait_ms(principal="app", topics="t", is_prepare=False):
-        try:
-            waits.check(principal, topics, is_prepare=is_prepare)
-        except Refused as error:
-            return error.retry_after_ms
-        return 0
-
-    waits.note("app", 0, over_quota(3_000), is_prepare=False)
-    assert wait_ms() == 0
-    waits.note("app", 1, over_quota(2_000), is_prepare=False)
-    assert wait_ms() == 2_000
-    assert wait_ms(principal="other") == wait_ms(topics="tu") == wait_ms(is_prepare=True) == 0
+    assert remembered_ms(told_to_wait(over_quota(3_000))) == 0
+    waits = told_to_wait(over_quota(3_000), over_quota(2_000))
+    assert remembered_ms(waits) == 2_000
+    assert remembered_ms(waits, principal="other") == remembered_ms(waits, topics="tu") == 0
     clock.now_s += 2
-    assert wait_ms() == 0
+    assert remembered_ms(waits) == 0
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        over_quota(RETRY_MS_MIN),
+        Refused(Error.TOPIC_THROTTLED, retry_after_ms=RETRY_MS_MIN, topic="t"),
+        exceeded("acme/", "in_doubt", 10, topic="t"),
+    ],
+    ids=["a quota's short wait", "a topic's short wait", "transactions in doubt"],
+)
+def test_a_batch_gets_its_chance_at_leaders_that_may_have_room_already(clock, error):
+    assert remembered_ms(told_to_wait(error, error)) == 0
+
+
+@pytest.mark.parametrize(
+    ("error", "sample"),
+    [
+        (over_quota(), 'quota_rejections_total{quota="messages_per_second",scope="tenant"} 1.0'),
+        (
+            exceeded("app", "bytes_per_second", 1, WAIT_MS, "t"),
+            'quota_rejections_total{quota="bytes_per_second",scope="user"} 1.0',
+        ),
+        (
+            Refused(Error.TOPIC_PAUSED, retry_after_ms=WAIT_MS, topic="t"),
+            'messages_rejected_total{class="normal",reason="TOPIC_PAUSED"} 100.0',
+        ),
+    ],
+)
+def test_a_refusal_from_memory_is_counted_like_the_leaders(clock, error, sample):
+    metrics = Metrics()
+    remembered_ms(told_to_wait(error, error, metrics=metrics))
+    assert f"tallymq_{sample}" in metrics.page().decode().splitlines()
 
 
 async def use_up_the_quota(server):
@@ -180,6 +224,20 @@ async def test_a_flood_of_batches_is_refused_before_it_is_encoded(node_server, g
             assert reply.problem == (429, "QUOTA_EXCEEDED")
             assert reply.headers["Retry-After"] == "5"
         assert len(encoded) == 3, "the first refusal is free, and two more use up the budget"
+
+
+@pytest.mark.long
+async def test_the_retry_of_a_stored_batch_succeeds_while_its_user_floods_a_full_quota(node_server, clock):
+    tenants = admin_of(node_server.http.node.node.parts.broker).tenants
+    await tenants.update_tenant(SYSTEM, "acme", {"stored_bytes": 1_000})
+    headers = node_server.headers("acme")
+    once = {**BATCH, "request_id": "once"}
+    first = await node_server.http.ok("POST /v1/messages", json=once, headers=headers)
+    for _ in range(5):
+        reply = await node_server.http.send("POST /v1/messages", json=BATCH, headers=headers)
+        assert reply.problem == (429, "QUOTA_EXCEEDED")
+    again = await node_server.http.ok("POST /v1/messages", json=once, headers=headers)
+    assert again["message_ids"] == first["message_ids"]
 
 
 @pytest.mark.long
