@@ -424,6 +424,8 @@ class Worker:
 
     def _in_thread(self, call: Call, inbox: Inbox | None, loop: asyncio.AbstractEventLoop) -> bool:
         def invoke(database: tuple[object, ...], messages: Sequence[Message]) -> object:
+            # Only now, because a saga's barrier may have been waited for.
+            call.begin()
             result = self._spec.handler(*self._arguments(call, messages, database))
             if not inspect.isawaitable(result):
                 reject_unstarted(result)
@@ -434,7 +436,6 @@ class Worker:
             return self._warn_if_unused(call.on_loop.result())
 
         def run(messages: Sequence[Message], *database: object) -> None:
-            call.begin()
             try:
                 with self._span_in_group(call, messages):
                     if interceptor := self._interceptor_of(messages):

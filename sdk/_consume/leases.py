@@ -54,6 +54,8 @@ class Nack:
     dead_letter: bool = False
     keeps_attempt: bool = False
     """Whether the message is only postponed."""
+    is_blocked: bool = False
+    """Whether it is postponed because another session holds its rows, and not because its handler has asked."""
 
 
 def cut_reason(reason: str) -> str:
@@ -112,14 +114,20 @@ class LeaseCalls:
             )
             await self.call(shard, "NegativeAcknowledge", request, messaging_pb2.LeaseReply)
 
-    async def postpone(self, shard: int, leased: Sequence[Leased], delay_ms: int) -> None:
-        """Return messages for a later delivery with the same attempt. An older cluster gets a nack instead."""
+    async def postpone(self, shard: int, leased: Sequence[Leased], delay_ms: int, *, is_blocked: bool) -> None:
+        """Return messages for a later delivery with the same attempt.
+
+        An older cluster gets a nack instead. A blocked message must not become a dead letter, so it loses its delay.
+        """
         request = messaging_pb2.PostponeRequest(consumer_group=self._group, delay_ms=delay_ms)
         try:
             await self._apply(shard, "Postpone", request, leased)
         except TallyError as error:
             if error.name != Error.UPGRADE_UNFINISHED:
                 raise
+            if is_blocked:
+                await self.release(shard, leased)
+                return
             if (now := self._cluster.loop.time()) >= self._next_log_time:
                 self._next_log_time = now + CANNOT_POSTPONE_LOG_INTERVAL_S
                 log.error("%s (topic %s, group %s)", CANNOT_POSTPONE, self._topic, self._group)
@@ -224,7 +232,7 @@ class OutcomeBatcher:
         """Queue a nack or a postponement."""
         if outcome.keeps_attempt:
             due_time = asyncio.get_running_loop().time() + outcome.delay_ms / 1000
-            self._postponed.append(Postponement(leased, outcome.delay_ms, due_time))
+            self._postponed.append(Postponement(leased, outcome.delay_ms, due_time, outcome.is_blocked))
         else:
             self._back.setdefault(outcome, []).append(leased)
         self._queued(is_urgent=True)
@@ -278,9 +286,13 @@ class OutcomeBatcher:
         # Dead letters first: a nack takes its key's later messages out of the lease, a dead letter does not.
         for outcome, leased in sorted(nacked.items(), key=lambda item: not item[0].dead_letter):
             await self._calls.nack(self._shard, leased, outcome)
-        for group in by_due_time(postponed, asyncio.get_running_loop().time()):
-            delay_ms = delay_ms_of(group, asyncio.get_running_loop().time())
-            await self._calls.postpone(self._shard, [each.leased for each in group], delay_ms)
+        loop = asyncio.get_running_loop()
+        for is_blocked in (False, True):
+            for group in by_due_time((each for each in postponed if each.is_blocked == is_blocked), loop.time()):
+                delay_ms = delay_ms_of(group, loop.time())
+                await self._calls.postpone(
+                    self._shard, [each.leased for each in group], delay_ms, is_blocked=is_blocked
+                )
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()

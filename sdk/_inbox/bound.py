@@ -12,7 +12,7 @@ statements keep the limit that they had.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from typing import NamedTuple, TypeVar
 
@@ -23,6 +23,7 @@ from tallymq.types import Postpone
 
 Result = TypeVar("Result")
 Steps = Generator[Statement, Rows, Result]
+Unguarded = Callable[[], AbstractContextManager[object]]
 
 
 class Wait(NamedTuple):
@@ -66,19 +67,26 @@ class Bound:
         self._is_mariadb: bool | None = None
 
     def run(
-        self, dialect: str, steps: Steps[Result], *, is_first: bool = False, is_wary: bool = False
+        self,
+        dialect: str,
+        steps: Steps[Result],
+        *,
+        is_first: bool = False,
+        is_wary: bool = False,
+        unguarded: Unguarded = nullcontext,
     ) -> Steps[Result]:
         """Run steps on the client's own tables, with a limit on each wait. Raises Blocked and KeepaliveRefused.
 
         Args:
             is_first: Whether they begin the transaction, and so also set its keepalives.
             is_wary: Whether these steps are likely to be blocked, whatever the consumer has seen.
+            unguarded: Lets a statement pass the connection's guard, which refuses all of them after a deadlock.
         """
         try:
             if dialect == "postgresql":
                 return (yield from self._on_postgresql(steps, self._keepalive.calls if is_first else ()))
             if dialect == "mysql":
-                return (yield from self._on_mysql(steps, is_wary=is_wary or self.is_wary))
+                return (yield from self._on_mysql(steps, unguarded, is_wary=is_wary or self.is_wary))
             return (yield from steps)
         except Exception as error:
             if errors.is_timeout(error):
@@ -98,7 +106,7 @@ class Bound:
                 self._keepalive.explain(error)
             raise
 
-    def _on_mysql(self, steps: Steps[Result], *, is_wary: bool) -> Steps[Result]:
+    def _on_mysql(self, steps: Steps[Result], unguarded: Unguarded, *, is_wary: bool) -> Steps[Result]:
         if is_wary and self._is_mariadb is None:
             self._is_mariadb = bool(number((yield IS_MARIADB).rows[0][0]))
         if self._is_mariadb or not is_wary:
@@ -110,7 +118,7 @@ class Bound:
             result = yield from steps
         except Exception:
             # A rollback does not undo SET, and the connection may return to a pool.
-            with suppress(Exception):
+            with suppress(Exception), unguarded():
                 yield _RESTORE_ON_MYSQL
             raise
         yield _RESTORE_ON_MYSQL

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from contextlib import nullcontext
 from typing import Protocol, TypeVar
 
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._base.settings import Settings
 from tallymq._db.adapter import adapter_of, execute
+from tallymq._db.guard import guard_of
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.tables import is_missing_table
 from tallymq._inbox import bound
@@ -50,4 +52,7 @@ def lock_rows(
     connection: object, make: Callable[[str], Generator[Statement, Rows, Result]], *, is_wary: bool = False
 ) -> Flow[Result]:
     """Like `run_sql`, in a handler's call, for statements that may wait for a row: see `Bound.run`. Raises Blocked."""
-    return run_sql(connection, lambda dialect: bound.current.get().run(dialect, make(dialect), is_wary=is_wary))
+    limit = bound.current.get()
+    guard = guard_of(connection)
+    unguarded: bound.Unguarded = nullcontext if guard is None else guard.link.own_statements
+    return run_sql(connection, lambda dialect: limit.run(dialect, make(dialect), is_wary=is_wary, unguarded=unguarded))

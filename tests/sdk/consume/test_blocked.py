@@ -5,11 +5,14 @@ from dataclasses import replace
 
 import psycopg
 import pytest
+from sqlalchemy import create_engine
 
 from tallymq import Retry, Step, Tally
+from tallymq._base import flows
 from tallymq._consume import blocked
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
+from tallymq._db.steps import Statement
 from tallymq._inbox import bound
 from tallymq._inbox.bound import Blocked, Bound, Wait
 from tallymq._inbox.claim import InboxClaim
@@ -17,6 +20,9 @@ from tallymq._inbox.inbox import Inbox
 from tallymq._inbox.keepalive import Keepalive
 from tallymq._inbox.sql import key_locks
 from tallymq.sagas import command_of
+from tallymq.sagas.client import lock_rows
+from tests.compatibility.releases import VERSION_0_6, export
+from tests.support.nodes import Cluster
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
 from tests.support.sdk.adapters import ADD, delivered, done, on_cursor
@@ -169,7 +175,8 @@ def test_the_handler_and_the_connection_keep_their_lock_timeout(server_bank, mes
     limit.is_wary = True
     seen = []
     with contextlib.closing(bank.connect()) as db:
-        on_cursor(db, "SET innodb_lock_wait_timeout = 47" if bank.dialect == "mysql" else "SET lock_timeout = '47s'")
+        # Long enough that only the bound can end the wait.
+        on_cursor(db, "SET innodb_lock_wait_timeout = 4700" if bank.dialect == "mysql" else "SET lock_timeout = '2h'")
         before = value_of(db, LOCK_TIMEOUT[bank.dialect])
         db.commit()
         source = source_of(lambda: db)
@@ -180,6 +187,30 @@ def test_the_handler_and_the_connection_keep_their_lock_timeout(server_bank, mes
         limit.wait = Wait(postgresql_ms=40_000, mariadb_s=40, mysql_s=40)
         inbox.handle(messages, lambda db: seen.append(value_of(db, LOCK_TIMEOUT[bank.dialect])))
     assert seen == [before]
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.parametrize("has_orm", [False, True])
+def test_a_deadlock_on_a_sagas_row_leaves_mysqls_lock_timeout_as_it_was(mariadb, monkeypatch, has_orm):
+    # MariaDB stands in for MySQL, on which the limit is the session's.
+    monkeypatch.setattr(bound, "IS_MARIADB", Statement("SELECT 0"))
+    bank = adapters.mariadb_bank(mariadb)
+    bank.prepare()
+    engine = create_engine(bank.url("pymysql"))
+    seen = []
+
+    def deadlock(_dialect):
+        yield Statement("SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213")
+
+    def handler(db):
+        seen.append(adapter_of(db).execute(db, Statement(LOCK_TIMEOUT["mysql"])).rows[0][0])
+        if len(seen) == 1:
+            flows.run(lock_rows(db, deadlock, is_wary=True))
+
+    with contextlib.closing(Inbox(source_of(engine if has_orm else bank.url()), "bank", "transfers")) as inbox:
+        inbox.handle([delivered(1, token=0)], handler)
+    engine.dispose()
+    assert seen[1] == seen[0]
 
 
 @pytest.mark.needs_postgres
@@ -255,3 +286,40 @@ def test_a_saga_waits_for_its_rows_without_failing(server_bank, memory_broker, t
             wait_for("the problem", lambda: tally.health().background_problems)
         wait_for("the saga's end", lambda: bank.ask("SELECT state FROM tallymq_saga") == [("done",)])
     assert [(each,) for each in timeouts] == bank.ask(LOCK_TIMEOUT[bank.dialect])
+
+
+@pytest.mark.needs_postgres
+@pytest.mark.usefixtures("hurried")
+def test_the_wait_for_a_barrier_is_not_the_handlers_time(postgres_bank, memory_broker, monkeypatch, caplog):
+    monkeypatch.setattr(blocked, "LONG", Wait(postgresql_ms=500, mariadb_s=1, mysql_s=1))
+    with Tally(memory_broker.url, group="bank", database=postgres_bank.url()) as tally, postgres_bank.connect() as db:
+        saga = tally.saga("transfer", [Step("credits", group="bank")])
+        tally.consumer("credits", handler_timeout_s=0.1, **OPTIONS)(lambda _message, _db: None)
+        with tally.transaction(db) as tx:
+            saga.start(tx, {}, id=1)
+        (message,) = wait_for("the command", lambda: memory_broker.messages("credits"))
+        db.execute("INSERT INTO tallymq_barrier (step_id, state) VALUES (%s, '')", [command_of(message).step])
+        tally.start()
+        wait_for("the problem or a failure", lambda: tally.health().background_problems or "Timeout" in caplog.text)
+        assert "HandlerTimeout" not in caplog.text
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+@pytest.mark.needs_postgres
+@pytest.mark.usefixtures("hurried")
+def test_a_node_that_cannot_postpone_takes_no_attempt_either(postgres_bank, tmp_path):
+    attempts = []
+    with Cluster.create(tmp_path, 1) as cluster:
+        cluster.nodes[0].environment = export(VERSION_0_6, tmp_path / "release")
+        cluster.start()
+        cluster.create_topic("transfers")
+        with Tally(cluster.url, inbox=postgres_bank.url()) as tally, postgres_bank.connect() as holder:
+            tally.consumer("transfers", **OPTIONS)(lambda message, _db: attempts.append(message.attempt))
+            sent = tally.publish("transfers", 1)
+            holder.execute("INSERT INTO tallymq_inbox VALUES ('bank', %s, 'transfers', 0, 0, 0)", [sent.id])
+            tally.start()
+            wait_for("the problem", lambda: tally.health().background_problems)
+            holder.rollback()
+            wait_for("the call", lambda: attempts)
+    assert attempts == [1]
