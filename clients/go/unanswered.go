@@ -30,6 +30,9 @@ func (in *inbox[Tx]) requireAnswer(ctx context.Context, conn tables.Conn, m *Del
 	if hasReplied, _ := replies.Load(awaited); hasReplied.(bool) {
 		return nil
 	}
+	// The Bound would outlast this read, and apply to the handler's deferred triggers. A handler that has followed the
+	// protocol holds the row itself.
+	conn.Bound = tables.Bound{}
 	barrier, _, err := conn.ReadBarrier(ctx, command.step)
 	if err != nil {
 		return barrierError(err)

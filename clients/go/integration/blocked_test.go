@@ -23,6 +23,14 @@ func (d *database) hold(statement string, args ...any) *sql.Tx {
 	return tx
 }
 
+// patientStore returns a store with one connection, on which only the library's bound can end a wait in time.
+func (d *database) patientStore() *store {
+	if d.driver == "mysql" {
+		d.source += "?innodb_lock_wait_timeout=4700"
+	}
+	return d.store(1, tallymq.Config{})
+}
+
 // waitForDelivery waits until the broker has handed out so many of the topic's messages.
 func (d *database) waitForDelivery(count uint64) {
 	eventually(d.T, "the deliveries", func() bool {
@@ -45,14 +53,17 @@ func (d *database) passBlocked(s *store, delivered uint64, calls *list[string]) 
 
 func TestBlockedKeyKeepsItsAttemptAndItsOrder(t *testing.T) {
 	forDrivers(t, []string{"pgx", "pq", "pgdriver", "mysql"}, func(d *database) {
-		s := d.store(1, tallymq.Config{})
+		s := d.patientStore()
 		lost := d.hold("INSERT INTO tallymq_turn VALUES ('%s', '%[1]s', '%016x', 0, 1, 1)", d.name, xxhash.Sum64String("k"))
 		var calls list[string]
 		var attempts list[int]
-		s.handle(tallymq.HandlerOptions{}, func(_ context.Context, _ execer, m *tallymq.Delivery, _ *tallymq.Out) error {
+		s.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, m *tallymq.Delivery, _ *tallymq.Out) error {
 			attempts.add(m.Attempt)
 			calls.add(string(m.Body))
-			return nil
+			if d.driver != "mysql" {
+				return nil
+			}
+			return exec(fmt.Sprintf("INSERT INTO effect VALUES ('%s', @@innodb_lock_wait_timeout)", m.Body))
 		})
 		d.start(s.run)
 		d.publish(s.client, "k", "first")
@@ -61,6 +72,9 @@ func TestBlockedKeyKeepsItsAttemptAndItsOrder(t *testing.T) {
 		must(d.T, lost.Rollback())
 		equal(d.T, calls.waitFor(d.T, 3)[1:], []string{"first", "second"})
 		equal(d.T, attempts.all(), []int{1, 1, 1})
+		if d.driver == "mysql" {
+			equal(d.T, d.column("SELECT DISTINCT n FROM effect"), []string{"4700"})
+		}
 	})
 }
 
@@ -78,7 +92,7 @@ func TestBlockedWatermarkStopsNoOtherQueueAtSerializable(t *testing.T) {
 
 func TestBlockedBarrierStopsNoOtherKey(t *testing.T) {
 	forDrivers(t, []string{"pgx", "mysql"}, func(d *database) {
-		s := d.startParticipant(d.store(1, tallymq.Config{}), tallymq.HandlerOptions{})
+		s := d.startParticipant(d.patientStore(), tallymq.HandlerOptions{})
 		step := stepID(time.Now(), 1)
 		for i, phase := range []struct{ name, statement, state string }{
 			{"action", "INSERT INTO tallymq_barrier (step_id, consumer_group, topic, state) VALUES ('%s', '', '', 'done')", "done"},
@@ -104,5 +118,25 @@ func TestHandlersOwnLockTimeoutUsesAnAttempt(t *testing.T) {
 		d.start(s.run)
 		d.publish(s.client, "k", "")
 		equal(d.T, d.deadLetters(1)[0].Attempts, 3)
+	})
+}
+
+func TestDeferredTriggerKeepsItsLockTimeoutAfterAnAnswerByHand(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		s := &starter{database: d, store: d.store(1, tallymq.Config{})}
+		d.exec("CREATE FUNCTION note() RETURNS trigger LANGUAGE plpgsql AS " +
+			"$$BEGIN INSERT INTO effect VALUES (current_setting('lock_timeout')); RETURN NEW; END$$")
+		d.exec("CREATE CONSTRAINT TRIGGER note AFTER INSERT ON tallymq_barrier INITIALLY DEFERRED " +
+			"FOR EACH ROW EXECUTE FUNCTION note()")
+		step := stepID(time.Now(), 1)
+		s.store.handle(tallymq.HandlerOptions{}, func(_ context.Context, exec execer, _ *tallymq.Delivery, _ *tallymq.Out) error {
+			return exec("INSERT INTO tallymq_barrier (step_id, state) VALUES ('" + step + "', 'done')")
+		})
+		must(d.T, s.store.client.DeclareTopic(d.ctx, d.name+"-undo", tallymq.TopicOptions{Queues: 1}))
+		s.store.handleTopic(d.name+"-undo", tallymq.HandlerOptions{SagaParticipant: true}, apply)
+		d.start(s.store.run)
+		must(d.T, errorOf(s.store.client.Publish(d.ctx, s.command(step, "action", ""))))
+		eventually(d.T, "the commit", func() bool { return len(d.effects()) > 0 })
+		equal(d.T, d.effects(), d.column("SHOW lock_timeout"))
 	})
 }

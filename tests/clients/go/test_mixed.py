@@ -160,6 +160,23 @@ def test_both_name_the_database_alike_and_share_an_inbox(service):
     assert service.column("SELECT name FROM effect ORDER BY name") == ["a in python", "b in go"]
 
 
+@pytest.mark.parametrize("service", [THROUGH_PGBOUNCER], indirect=True)
+def test_a_blocked_message_frees_the_poolers_only_connection(service, postgres):
+    with service.python() as tally, postgres.connect() as holder:
+        tally.migrate()
+        blocked = tally.publish(service.name, b"blocked", key="k").id
+        holder.execute("BEGIN")
+        holder.execute("INSERT INTO tallymq_inbox VALUES (%s, %s, '', 0, 0, 0)", [service.name, blocked])
+        with running([*service.go, "receive"]):
+            waiting = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'transactionid'"
+            wait_for("the wait for the inbox row", lambda: service.column(waiting))
+            tally.publish(service.name, b"free", key="other")
+            wait_for("the other key", lambda: service.column("SELECT name FROM effect") == ["free in go"])
+            holder.execute("ROLLBACK")
+            service.wait_until_handled(2)
+    assert service.column("SELECT name FROM effect ORDER BY name") == ["blocked in go", "free in go"]
+
+
 @pytest.mark.parametrize("service", ["postgresql"], indirect=True)
 def test_the_relay_and_the_tools_work_for_go(service):
     service.run_go("send", "a")
