@@ -141,7 +141,7 @@ async def test_health_and_the_log_say_how_to_end_the_holder_of_a_key(server_bank
 async def test_without_the_grant_to_see_the_holder_health_has_the_administrators_query(mariadb, memory_broker):
     bank = adapters.mariadb_bank(mariadb)
     bank.prepare()
-    bank.ask("CREATE OR REPLACE USER teller@'127.0.0.1'")
+    bank.ask("CREATE USER IF NOT EXISTS teller@'127.0.0.1'")
     bank.ask("GRANT SELECT, INSERT, UPDATE, DELETE ON bank.* TO teller@'127.0.0.1'")
     with Tally(memory_broker.url, inbox=bank.url().replace("root@", "teller@")) as tally:
         tally.consumer("transfers", **OPTIONS)(lambda _message, _db: None)
