@@ -16,6 +16,7 @@ from tests.conformance.broker import QUEUES
 from tests.conformance.network.load import Load
 from tests.conformance.network.machines import add_machine, create_cluster, network, place, publish_name
 from tests.conformance.production.secure import OPERATOR, Account, secured
+from tests.conformance.production.steps import expect_committed
 from tests.conformance.rig import Rig, scenario
 from tests.support.gateways import create_gateway
 from tests.support.network import OUTSIDE
@@ -157,6 +158,7 @@ def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
 
     def wait_for_a_check(key: str, stub: broker_pb2_grpc.BrokerStub) -> None:
         request = broker_pb2.PrepareTransactionRequest(producer_group=broker.group, check_after_ms=1_000)
+        request.database = database
         request.messages.add(topic=broker.outgoing, key=key, body=b"{}")
         transaction_id = stub.Prepare(request, timeout=DEADLINE_S).id
         rig.wait_for(
@@ -166,6 +168,10 @@ def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
     with site_of(rig) as site:
         rig.broker.admin.add_grants(OPERATOR, site.account.grants)
         site.start(topic="")
+        # A client may leave a half message alone unless that names the client's database.
+        expect_committed(rig.transfer("sent"))
+        rig.expect_agreement()
+        database = broker.transactions("committed")[0].database
         wait_for_a_check("before", rig.broker.stub)
         lost = site.most_used(site.nodes)
         site.lead_all(lost)
