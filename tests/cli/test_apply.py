@@ -354,8 +354,20 @@ def test_a_repeat_finishes_the_work_after_a_failed_step(site):
     site.expect_applied(text.format(2))
 
 
+def test_a_misspelled_override_gets_a_warning_until_its_object_exists(site):
+    texts = ("[topics.$-orders]\n[groups.$-billing]", "[topics.$-order]\n[topics.$-orders]\n[groups.$-biling]")
+    later = site.folder / "1.toml"
+    assert site.apply(*texts, flags="-o json").data["warnings"] == [
+        f"{later} declares a new topic {site.name}-order. Is it meant to override {site.name}-orders?",
+        f"{later} declares a new group {site.name}-biling. Is it meant to override {site.name}-billing?",
+    ]
+    assert site.apply(*texts, flags="-o json").data["warnings"] == []
+
+
 def test_another_cluster_is_left_alone(site):
-    assert site.apply('cluster = "staging"\n[topics.$]').code != 0
+    refused = site.apply('cluster = "staging"\n[topics.$]')
+    assert refused.code == 4
+    assert "Check --context or --server" in refused.err
     assert site.apply("[topics.$]", flags="--cluster staging").code == 2
     assert site.name not in [each.name for each in site.tally.admin.list_topics()]
 

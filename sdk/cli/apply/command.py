@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
@@ -16,6 +17,7 @@ from tallymq.cli.apply.topics import plan_topics
 from tallymq.cli.command import Command, Run, confirm, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
+from tallymq.proto.refusals import Error
 
 
 @click.command(
@@ -33,7 +35,8 @@ def apply(run: Run, paths: Sequence[Path], dry_run: bool, yes: bool) -> None:
     """
     declared = files.read(paths)
     run.expect_cluster(declared.cluster)
-    plan = _make_plan(run, declared)
+    with _explaining_other_cluster():
+        plan = _make_plan(run, declared)
     if not run.printer.for_programs:
         for line in plan.lines():
             run.printer.heading(line)
@@ -62,6 +65,20 @@ def apply(run: Run, paths: Sequence[Path], dry_run: bool, yes: bool) -> None:
         run.printer.say(f"Applied {counted(done_count, 'step')} to cluster {plan.cluster}.")
 
 
+@contextmanager
+def _explaining_other_cluster() -> Iterator[None]:
+    """Replace the usual hint, to expect the other name, which would put one site's settings on another."""
+    try:
+        yield
+    except Failure as failure:
+        if failure.name == Error.OTHER_CLUSTER:
+            failure.hint = "Check --context or --server, and the list of files: the last `cluster` in them counts."
+            # A pipeline may retry an unavailable cluster, but no retry helps here.
+            failure.exit = Exit.REFUSED
+            failure.retryable = False
+        raise
+
+
 def _make_plan(run: Run, declared: files.Declared) -> Plan:
     plan = Plan(declared.cluster)
     # Each kind refers to the names of those before it.
@@ -69,6 +86,8 @@ def _make_plan(run: Run, declared: files.Declared) -> Plan:
     plan_tenants(run, plan, declared.tenants)
     plan_groups(run, plan, declared.groups)
     plan_users(run, plan, declared.users)
+    for lookalike in declared.lookalikes:
+        plan.warn_if_new(lookalike)
     plan.steps.sort(key=lambda step: step.phase)
     return plan
 

@@ -47,6 +47,16 @@ USER_OPTIONS = _options_of(tenant.user_quota, without=("groups",)) | _options_of
 _GRANT_OPTIONS = _options_of(acl.grant)
 
 
+@dataclass(frozen=True)
+class Lookalike:
+    """A name that a later file adds, and that is nearly one of an earlier file. It may be a misspelled override."""
+
+    path: Path
+    kind: str
+    name: str
+    earlier_name: str
+
+
 @dataclass
 class Declared:
     """The settings of each object, by name.
@@ -60,6 +70,7 @@ class Declared:
     topics: dict[str, Settings] = field(default_factory=dict)
     groups: dict[str, Settings] = field(default_factory=dict)
     users: dict[str, Settings] = field(default_factory=dict)
+    lookalikes: list[Lookalike] = field(default_factory=list)
 
 
 def read(paths: Sequence[Path]) -> Declared:
@@ -76,12 +87,24 @@ def read(paths: Sequence[Path]) -> Declared:
                 if key == "cluster":
                     declared.cluster = values.cluster(_text_of(value))
                     continue
-                for name, table in _table(value, key).items():
+                objects = getattr(declared, key)
+                tables = _table(value, key)
+                declared.lookalikes += _lookalikes(path, key.removesuffix("s"), tables, objects)
+                for name, table in tables.items():
                     with _at(f"{key}.{name}"):
-                        readers[key](name, _table(table, "it"), getattr(declared, key).setdefault(name, {}))
+                        readers[key](name, _table(table, "it"), objects.setdefault(name, {}))
     if not declared.cluster:
         raise Failure(Exit.USAGE, "No file names the cluster.", hint='Begin a file with cluster = "NAME".')
     return declared
+
+
+def _lookalikes(path: Path, kind: str, names: Collection[str], earlier_names: Collection[str]) -> list[Lookalike]:
+    return [
+        Lookalike(path, kind, name, near)
+        for name in names
+        if name not in earlier_names
+        for near in get_close_matches(name, earlier_names, n=1, cutoff=0.8)
+    ]
 
 
 @contextmanager

@@ -10,7 +10,7 @@ from enum import IntEnum
 from typing import Any
 
 from tallymq._base.formats import duration_text, plain_text, show_rate, size_text
-from tallymq.cli.apply.files import Options, Settings
+from tallymq.cli.apply.files import Lookalike, Options, Settings
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
@@ -75,6 +75,8 @@ class Plan:
     """The objects that only the cluster has, by kind."""
     known: dict[str, set[str]] = field(default_factory=dict)
     """The names in the files or in the cluster, by kind."""
+    missing: dict[str, set[str]] = field(default_factory=dict)
+    """The objects that only the files have, by kind."""
 
     @property
     def is_risky(self) -> bool:
@@ -85,6 +87,15 @@ class Plan:
         """Record which objects of a kind there are."""
         self.known[kind] = {*declared, *existing}
         self.unnamed[kind] = sorted(set(existing).difference(declared))
+        self.missing[kind] = set(declared).difference(existing)
+
+    def warn_if_new(self, lookalike: Lookalike) -> None:
+        """Warn of a name that may be misspelled. Once the object exists, its name counts as intended."""
+        if lookalike.name in self.missing[lookalike.kind]:
+            self.warnings.append(
+                f"{lookalike.path} declares a new {lookalike.kind} {lookalike.name}. "
+                f"Is it meant to override {lookalike.earlier_name}?"
+            )
 
     def warn_if_unknown(self, subject: str, kind: str, pattern: str) -> None:
         """Warn if no object of a kind has this name, or this prefix before a `*`."""
