@@ -21,7 +21,9 @@ def expiry_texts(user: str, credential: str, expires_ms: int, used_ms: int, now_
         return f"The client certificate of {user} {times}", action
     action = (
         f"Give its clients a new key from `tallymq user add-key {user}`, "
-        f"then run `tallymq user delete-key {user} {credential}`."
+        f"then run `tallymq user delete-key {user} {credential}`. "
+        # The next run would revoke a key that a command added, and add the old one again.
+        "If `tallymq apply` manages the user, replace the key in its file instead."
     )
     return f"The access key {credential} of {user} {times}", action
 

@@ -436,6 +436,7 @@ def test_a_credential_that_expires_soon_is_one_notice_however_many_nodes_saw_it(
     assert (certificate.check, "of shop expired at" in certificate.message) == ("certificates", True)
     assert (key.check, key.message.endswith("00:00:00.003Z.")) == ("access", True)
     assert "`tallymq user delete-key shop TMQ1`" in key.action
+    assert "If `tallymq apply` manages the user" in key.action
 
 
 def test_a_group_whose_old_messages_are_postponed_is_not_behind() -> None:
