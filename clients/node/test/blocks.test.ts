@@ -1,13 +1,25 @@
 // The wait for rows that another session holds, on each adapter. The conformance suite has the rest.
 import assert from "node:assert/strict";
-import { type TestContext, test } from "node:test";
-import { open, STACKS, VARIANTS } from "./stacks.js";
+import { after, before, type TestContext, test } from "node:test";
+import { open, run, STACKS, VARIANTS } from "./stacks.js";
 import { Starter } from "./starter.js";
 import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
 const ALL_STACKS = IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS;
 const WAIT_SETTING = IS_POSTGRES ? "current_setting('lock_timeout')" : "CONCAT(@@innodb_lock_wait_timeout)";
-const DEFAULT_WAIT = IS_POSTGRES ? "0" : "50";
+const DEFAULT_WAIT = IS_POSTGRES ? "0" : "4700";
+
+async function setServersWait(seconds: string): Promise<void> {
+  const stack = await open("driver", DATABASE_URL);
+  await run(stack, stack.pool, `SET GLOBAL innodb_lock_wait_timeout = ${seconds}`);
+  await stack.close();
+}
+
+if (!IS_POSTGRES) {
+  // The default of 50 s would end a wait within the tests' patience, even if the client set no limit.
+  before(() => setServersWait(DEFAULT_WAIT));
+  after(() => setServersWait("DEFAULT"));
+}
 
 /** Keeps a transaction with this statement open. Returns its session's id, and the function that rolls it back. */
 async function hold(t: TestContext, statement: string): Promise<[string, () => void]> {

@@ -2,6 +2,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Message, mysql2Adapter, pgAdapter } from "tallymq";
+import { Failover } from "../dist/tables/failover.js";
+import type { Session } from "../dist/tables/sql.js";
 import { open, run, STACKS, VARIANTS } from "./stacks.js";
 import { DATABASE_URL, IS_POSTGRES, Service, SLEEP, waitFor } from "./support.js";
 
@@ -47,6 +49,20 @@ test("a read-only connection", { concurrency: true }, async (t) => {
     });
   const stacks = IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS;
   await Promise.all(stacks.map((stack) => (KEEPERS.includes(stack) ? isKept(stack) : isDiscarded(stack))));
+});
+
+test("after a failover, no pause slows the way through a large pool's connections to the old primary", async () => {
+  const poolSize = 100;
+  const failover = new Failover({ discardsBy: "closing", poolSize });
+  const refuse = () => {
+    failover.admitWrite();
+    // A connection that is discarded by closing gets no statement.
+    return failover.noteFailure({} as Session, { code: "25006" });
+  };
+  for (let connection = 0; connection < poolSize; connection++) await refuse();
+  await refuse();
+  await refuse();
+  assert.throws(() => failover.admitWrite(), /cannot use the database/);
 });
 
 test("without failFast, a client starts while the database is read-only, and catches up", async (t) => {

@@ -5,7 +5,7 @@ import type { Subscription } from "../common/settings.js";
 import { now } from "../common/time.js";
 import { adviceFor, selectBlockers } from "../tables/blockers.js";
 import type { Database } from "../tables/database.js";
-import { LONG_WAIT_MS, RowWait, SHORT_WAIT_MS } from "../tables/row-wait.js";
+import { LONG_WAIT_MS, RowWait, SHORT_WAIT_MS, UNLIMITED_MS } from "../tables/row-wait.js";
 
 const MESSAGES_MAX = 10_000;
 /** A message that has not come back this long after its delay has gone to another consumer. */
@@ -60,7 +60,7 @@ export class Blocks {
   }
 
   /** Call this outside a handler's transaction. */
-  begin({ id, suspect, attempt }: Received): Try {
+  begin({ id, suspect, attempt }: Received, maySetLimit: boolean): Try {
     this.#forgetExpired();
     const beganAt = now();
     if (this.#waryUntil === undefined || suspect || attempt > 1) this.#waryUntil = beganAt + WARY_MS;
@@ -68,7 +68,8 @@ export class Blocks {
     // The database shows a blocker only while somebody waits for it, so a look-up needs the long wait.
     const looksUp = block && beganAt - block.since >= LOOK_UP_AFTER_MS && beganAt >= this.#lookUpAt;
     if (looksUp) void this.#lookUp(id, block);
-    const limitMs = looksUp || this.#blocks.size === 0 ? LONG_WAIT_MS : SHORT_WAIT_MS;
+    const wantedMs = looksUp || this.#blocks.size === 0 ? LONG_WAIT_MS : SHORT_WAIT_MS;
+    const limitMs = maySetLimit ? wantedMs : UNLIMITED_MS;
     return { id, beganAt, wait: new RowWait(limitMs, this.database.isMariaDb, beganAt < this.#waryUntil) };
   }
 

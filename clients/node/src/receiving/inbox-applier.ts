@@ -110,7 +110,7 @@ export class InboxApplier<Tx> implements Applier<Tx> {
       if (this.subscription.timeoutMs) await this.#interrupter.requireSafeAdapter();
       await interceptor?.readAhead(this.database);
       const reading = await this.#inbox.readHorizons();
-      const attempt = this.#blocks.begin(message);
+      const attempt = this.#blocks.begin(message, this.keepalives.maySetConfig);
       const work = async (tx: Tx) => {
         const db = this.database.session(tx);
         let failure: Failure | undefined;

@@ -8,6 +8,7 @@ import { TallyError } from "../errors.js";
 const TOO_OLD = "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt";
 const FALLBACK_MS = 60_000;
 const LINGER_MS = 5;
+const BLOCKED_PAUSE_MS = 1_000;
 /** To share a call, a postponement may end later by this share of its delay, but by a second at most. */
 const SLACK_SHARE = 0.01;
 const SLACK_MS_MAX = 1_000;
@@ -15,6 +16,7 @@ const SLACK_MS_MAX = 1_000;
 /** Postponements that share a call. Any time from `dueAt` to `latestAt` suits them all. */
 interface Batch {
   readonly messages: Received[];
+  readonly isBlocked: boolean;
   dueAt: number;
   latestAt: number;
 }
@@ -30,18 +32,19 @@ export class Postponer {
     private readonly problems: Problems,
   ) {}
 
-  postpone(message: Received, delayMs: number): Promise<void> {
+  /** @param isBlocked - whether another session holds the message's rows, which must never use an attempt */
+  postpone(message: Received, delayMs: number, isBlocked: boolean): Promise<void> {
     const slackMs = Math.min(delayMs * SLACK_SHARE, SLACK_MS_MAX);
     const dueAt = now() + delayMs;
     const latestAt = dueAt + slackMs;
     for (const [batch, call] of this.#open) {
-      if (dueAt > batch.latestAt || latestAt < batch.dueAt) continue;
+      if (dueAt > batch.latestAt || latestAt < batch.dueAt || isBlocked !== batch.isBlocked) continue;
       batch.messages.push(message);
       batch.dueAt = Math.max(batch.dueAt, dueAt);
       batch.latestAt = Math.min(batch.latestAt, latestAt);
       return call;
     }
-    const batch = { messages: [message], dueAt, latestAt };
+    const batch = { messages: [message], isBlocked, dueAt, latestAt };
     const call = setTimeout(Math.min(slackMs, LINGER_MS)).then(() => this.#send(batch));
     this.#open.set(batch, call);
     return call;
@@ -54,11 +57,17 @@ export class Postponer {
     const request = { receipts, delayMs: Math.max(1, Math.ceil(batch.dueAt - now())) };
     const answer = now() < this.#fallbackUntil ? "refused" : await this.#release(request);
     if (answer === "delayed") return;
-    const { id, topic } = batch.messages[0] as Received;
-    this.problems.logRarely("error", TOO_OLD, `${id} of ${topic}`);
     // An older server releases the message without a delay, so asking it again would spin.
     if (answer === "released") this.#fallbackUntil = now() + FALLBACK_MS;
-    else await this.broker.call("Nack", { ...request, reason: TOO_OLD });
+    if (!batch.isBlocked) {
+      const { id, topic } = batch.messages[0] as Received;
+      this.problems.logRarely("error", TOO_OLD, `${id} of ${topic}`);
+      if (answer === "refused") await this.broker.call("Nack", { ...request, reason: TOO_OLD });
+    } else if (answer === "refused") {
+      // A released message is due at once, so it first waits here.
+      await setTimeout(BLOCKED_PAUSE_MS);
+      await this.broker.call("Release", { receipts });
+    }
   }
 
   async #release(request: Request<"Release">): Promise<"delayed" | "released" | "refused"> {

@@ -8,7 +8,7 @@ import { type Session, sql } from "./sql.js";
 /** Each write to a read-only server costs a connection, so beyond the first few, the client tries one in this time. */
 const TRY_EVERY_MS = 3_000;
 const FREE_TRIES_DEFAULT = 10;
-const FREE_TRIES_MAX = 32;
+const FREE_TRIES_MAX = 1_000;
 /**
  * Finds a row if a new session could write where this one cannot: the server is a standby, or the session has kept a
  * setting of ALTER DATABASE or ALTER ROLE that is gone by now.

@@ -6,6 +6,8 @@ import { Fragment, type Session, sql } from "./sql.js";
 export const LONG_WAIT_MS = 2_000;
 /** For a consumer that knows of a block, so that each further blocked message costs little. */
 export const SHORT_WAIT_MS = 10;
+/** For a PostgreSQL account that may not call `set_config`. */
+export const UNLIMITED_MS = Infinity;
 
 /** PostgreSQL's own value, which the first `bound` of a transaction saves. */
 const SAVED = sql`current_setting('tallymq.lock_timeout', true)`;
@@ -29,6 +31,7 @@ export class RowWait {
 
   /** For PostgreSQL: an expression that sets the limit. The server reads it when a wait begins, so it acts at once. */
   get bound(): Fragment {
+    if (this.limitMs === UNLIMITED_MS) return sql`''::text`;
     const limit = new Fragment([`'${this.limitMs}ms'`]);
     const save = sql`set_config('tallymq.lock_timeout', current_setting('lock_timeout'), true)`;
     const isStricter = sql`CAST(COALESCE(NULLIF(${SAVED}, ''), ${save}) AS interval) BETWEEN '1ms' AND ${limit}`;
@@ -38,6 +41,7 @@ export class RowWait {
 
   /** For PostgreSQL: an expression that undoes `bound`. It must run after the statement's last wait. */
   get restore(): Fragment {
+    if (this.limitMs === UNLIMITED_MS) return sql`''::text`;
     return sql`set_config('lock_timeout', ${SAVED}, true)`;
   }
 
