@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from functools import partial
 
 import psutil
+import psycopg
+from xxhash import xxh64_hexdigest
 
 from tallymq.admin import Grant
 from tallymq.cli.authority import Authority
@@ -16,8 +18,8 @@ from tests.conformance.broker import QUEUES
 from tests.conformance.network.load import Load
 from tests.conformance.network.machines import add_machine, create_cluster, network, place, publish_name
 from tests.conformance.production.secure import OPERATOR, Account, secured
-from tests.conformance.production.steps import expect_committed
 from tests.conformance.rig import Rig, scenario
+from tests.support import contract
 from tests.support.gateways import create_gateway
 from tests.support.network import OUTSIDE
 from tests.support.nodes import Cluster, Node
@@ -141,12 +143,12 @@ def a_client_starts_while_the_first_address_is_gone(rig: Rig) -> str:
         return f"start {start_s:.1f} s, {site.load.run(HOLD_S / 2)}"
 
 
-@scenario("lost-nodes")
+@scenario("lost-nodes", database="postgresql")
 def the_node_of_an_idle_checker_vanishes(rig: Rig) -> str:
     return lose_the_node_of_an_idle_checker(rig, from_clients=True)
 
 
-@scenario("lost-nodes")
+@scenario("lost-nodes", database="postgresql")
 def the_node_of_an_idle_checker_loses_its_peers(rig: Rig) -> str:
     """Its heartbeats go on."""
     return lose_the_node_of_an_idle_checker(rig, from_clients=False)
@@ -155,6 +157,9 @@ def the_node_of_an_idle_checker_loses_its_peers(rig: Rig) -> str:
 def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
     """The client makes no call that could fail. The half message is that of another instance, which has died."""
     broker = rig.broker
+    # A client may leave a half message alone unless that names the client's database.
+    with psycopg.connect(rig.database.url) as connection:
+        database = "".join(xxh64_hexdigest(part.encode()) for part in contract.run(connection, "identify").fetchone())
 
     def wait_for_a_check(key: str, stub: broker_pb2_grpc.BrokerStub) -> None:
         request = broker_pb2.PrepareTransactionRequest(producer_group=broker.group, check_after_ms=1_000)
@@ -168,10 +173,6 @@ def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
     with site_of(rig) as site:
         rig.broker.admin.add_grants(OPERATOR, site.account.grants)
         site.start(topic="")
-        # A client may leave a half message alone unless that names the client's database.
-        expect_committed(rig.transfer("sent"))
-        rig.expect_agreement()
-        database = broker.transactions("committed")[0].database
         wait_for_a_check("before", rig.broker.stub)
         lost = site.most_used(site.nodes)
         site.lead_all(lost)
