@@ -2,13 +2,12 @@
 
 import pytest
 
-from tests.compatibility.releases import export
+from tests.compatibility.releases import export, soak_unless
 from tests.support.nodes import Cluster
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_release]
 
-VERSION_0_5 = "dcf80cd9"
-VERSION_0_8 = "24147729"
+RELEASES = [pytest.param("24147729", id="0.8.0"), pytest.param("dcf80cd9", id="0.5.0", marks=soak_unless(False))]
 FILE = """
 cluster = "tests"
 [tenants.acme]
@@ -24,7 +23,7 @@ grants = [{{ role = "consumer", topic = "orders", group = "billing" }}]
 """
 
 
-@pytest.mark.parametrize("release", [pytest.param(VERSION_0_5, marks=pytest.mark.soak), VERSION_0_8])
+@pytest.mark.parametrize("release", RELEASES)
 def test_a_file_is_applied_to_an_older_server(release, bare_cli, clean_environment, tmp_path):
     key = bare_cli("user", "make-key", str(tmp_path / "billing.key")).out.strip()
     with Cluster.create(tmp_path / "cluster", node_count=1) as cluster:

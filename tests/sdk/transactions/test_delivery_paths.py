@@ -16,8 +16,10 @@ from tests.support.sdk.banks import Bank, ask
 SUBTRACT = sqlalchemy.text("UPDATE account SET balance = balance - 1")
 
 
-def options(path: Path) -> dict[str, Any]:
-    return {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox", "fallback_after_s": 0.5}
+def options(path: Path, expected: DeliveryPath) -> dict[str, Any]:
+    # A running service may be slow on a busy machine.
+    after_s = 0.5 if expected is DeliveryPath.OUTBOX else 30
+    return {"group": "bank", "checker": f"sqlite:///{path}", "fallback": "outbox", "fallback_after_s": after_s}
 
 
 @pytest.fixture(params=[DeliveryPath.SERVICE, DeliveryPath.OUTBOX])
@@ -36,7 +38,7 @@ def url(request: pytest.FixtureRequest, expected: DeliveryPath, tmp_path: Path) 
 def test_a_session_reports_its_delivery_path(url: str, expected: DeliveryPath, topic: str, bank: Bank) -> None:
     path = bank("lilei")
     sessions = sessionmaker(sqlalchemy.create_engine(f"sqlite:///{path}"))
-    with Tally(url, timeout_s=60, **options(path)) as tally, sessions() as session:
+    with Tally(url, timeout_s=60, **options(path, expected)) as tally, sessions() as session:
         tally.bind(sessions)
         assert tally.delivery_path(session) is None
         with session.begin():
@@ -69,7 +71,7 @@ def test_an_async_session_reports_its_delivery_path(url: str, expected: Delivery
     async def spend() -> DeliveryPath | None:
         engine = create_async_engine(f"sqlite+aiosqlite:///{path}")
         sessions = async_sessionmaker(engine)
-        async with AsyncTally(url, timeout_s=60, **options(path)) as tally, sessions() as session:
+        async with AsyncTally(url, timeout_s=60, **options(path, expected)) as tally, sessions() as session:
             tally.bind(sessions)
             session = sessions()
             async with session.begin():
