@@ -43,7 +43,9 @@ class OwnRowsTest {
     @Test
     void aBlockedMessageKeepsItsAttemptAndItsTimeoutEvenIfAnInterceptorWrapsTheFailure() throws Exception {
         var failures = new LinkedBlockingQueue<Exception>();
-        try (App app = new App(Services.pool(App.URL, 1), false);
+        // MySQL's default of 50 s would end the wait within the test's patience, even if the library set no limit.
+        String url = App.ON_POSTGRES ? App.URL : App.URL + "&sessionVariables=innodb_lock_wait_timeout=4700";
+        try (App app = new App(Services.pool(url, 1), false);
                 Connection lost = DriverManager.getConnection(App.URL);
                 var statement = lost.createStatement()) {
             app.context.registerBean(ListenerInterceptor.class, () -> (delivery, invocation) -> {

@@ -1,6 +1,7 @@
 package tallymq.internal.broker;
 
 import io.grpc.ChannelCredentials;
+import io.grpc.ConnectivityState;
 import io.grpc.InsecureChannelCredentials;
 import io.grpc.ManagedChannel;
 import io.grpc.TlsChannelCredentials;
@@ -84,7 +85,9 @@ final class Endpoint implements AutoCloseable {
      */
     void reconnect() {
         synchronized (this) {
-            if (!nextReconnect.hasPassed()) {
+            // Without a connection there is nothing to spare, and a name may have many addresses that refuse one.
+            boolean hasFailed = channel.getState(false) == ConnectivityState.TRANSIENT_FAILURE;
+            if (!hasFailed && !nextReconnect.hasPassed()) {
                 return;
             }
             nextReconnect = Deadline.after(RECONNECT_PAUSE);

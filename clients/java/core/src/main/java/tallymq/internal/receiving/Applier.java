@@ -168,10 +168,11 @@ final class Applier {
             connection.verify();
             attempt.stage = Attempt.Stage.COMMITTING;
         });
-        limitTime(attempt, transaction, call);
         try {
             around.run(transaction, current, delivery -> {
                 current.close();
+                // Only now, because the wait for a saga's barrier is not the handler's time.
+                limitTime(attempt, transaction, call);
                 listener.handler().handle(connection.view, delivery);
             });
         } catch (Exception error) {

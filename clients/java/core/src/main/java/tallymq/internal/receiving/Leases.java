@@ -11,6 +11,7 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
@@ -37,6 +38,7 @@ final class Leases {
 
     private static final int REASON_LENGTH_MAX = 1024;
     private static final long DELAY_MS_MAX = Duration.ofDays(1).toMillis();
+    private static final long BLOCKED_PAUSE_MS = 1000;
     private static final String CANNOT_POSTPONE =
             "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt";
 
@@ -112,7 +114,7 @@ final class Leases {
     /** Returns the task that reports a failure. The exception is the application's code, so only the caller reads it. */
     Supplier<CompletableFuture<?>> prepareFailure(Received message, Throwable error) {
         if (error instanceof PostponeException postponed) {
-            var postponement = new Postponement(message, postponed.delay());
+            var postponement = new Postponement(message, postponed.delay(), error instanceof BlockedException);
             return () -> postpone(postponement);
         }
         var request = NackRequest.newBuilder().addReceipts(message.raw().getReceipt());
@@ -169,6 +171,13 @@ final class Leases {
     }
 
     private CompletableFuture<?> retryInstead(Postponement postponement) {
+        if (postponement.isBlocked()) {
+            // A block must use no attempt. A released message is due at once, so it first waits here.
+            Runnable release = () -> release(List.of(postponement.message()))
+                    .whenComplete((reply, error) -> postponement.reported().complete(true));
+            broker.timer().schedule(release, BLOCKED_PAUSE_MS, TimeUnit.MILLISECONDS);
+            return postponement.reported();
+        }
         problems.logRarely(Level.ERROR, CANNOT_POSTPONE, postponement.message().toString());
         return prepareFailure(postponement.message(), new RetryLaterException(CANNOT_POSTPONE, postponement.delay()))
                 .get()

@@ -100,7 +100,7 @@ public final class Receiver {
         start(listener, applier::apply, inbox::mayBePartialOutage, attempts);
         blockedByListener.put(options.name(), blocked);
         warnOnceOfSmallPool(options);
-        upkeep.repeat("Deleting the old key locks of " + options.name(), Duration.ofSeconds(1), inbox::cleanKeyLocks);
+        upkeep.repeat("Deleting the old key locks of " + options.name(), Duration.ofSeconds(10), inbox::cleanKeyLocks);
         if (pruner != null) {
             upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
         }

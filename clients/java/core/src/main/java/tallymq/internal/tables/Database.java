@@ -1,10 +1,12 @@
 package tallymq.internal.tables;
 
+import java.lang.System.Logger.Level;
 import java.sql.Connection;
 import java.sql.SQLException;
 import java.util.List;
 import javax.sql.DataSource;
 import tallymq.TallyException;
+import tallymq.internal.common.Problems;
 import tallymq.internal.common.Transaction;
 import tallymq.internal.common.Untraced;
 
@@ -14,12 +16,15 @@ public final class Database {
     private static final String READ_ONLY = "The server is read-only, but the pool must reach the primary.";
     private static final String ISOLATION = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED";
     private static final String START_READ_WRITE = "START TRANSACTION READ WRITE";
+    private static final String NO_SET_CONFIG = "The database's account may not call set_config, so a lost worker's "
+            + "locks can stop the listeners for hours. Grant it EXECUTE on that function, and restart.";
 
     private final DataSource source;
     private final Pool pool;
     private final boolean isPostgres;
     private final boolean mayMerge;
     private final boolean limitsSingleStatements;
+    private final boolean maySetConfig;
     private final boolean failFast;
 
     public interface Query<T> {
@@ -45,6 +50,7 @@ public final class Database {
             // Druid's wall filter would record the probe as a violation.
             mayMerge = !pool.isDruid() && acceptsMerged(new Sql(connection, isPostgres, /* mayMerge= */ true));
             limitsSingleStatements = !isPostgres && mayMerge && runsMariaDbComments(connection);
+            maySetConfig = isPostgres && allowsSetConfig(new Sql(connection, isPostgres, mayMerge));
         } catch (SQLException error) {
             throw SqlErrors.explain(error);
         }
@@ -75,6 +81,20 @@ public final class Database {
         }
     }
 
+    /** Some take that right away, so that a query cannot change the tenant of row-level security. */
+    private static boolean allowsSetConfig(Sql sql) {
+        try (var rolledBack = new TransactionScope(sql.connection())) {
+            sql.row("SELECT set_config('tallymq.lock_timeout', '', true)");
+            return true;
+        } catch (SQLException error) {
+            if (!SqlErrors.isForbidden(error)) {
+                return true; // Any other cause shows at the next statement.
+            }
+            Problems.LOG.log(Level.WARNING, NO_SET_CONFIG);
+            return false;
+        }
+    }
+
     public boolean isPostgres() {
         return isPostgres;
     }
@@ -95,7 +115,7 @@ public final class Database {
     public OwnRows ownRows(Sql sql, OwnRows.Wait wait, boolean isWary) {
         OwnRows.Method method = isWary ? OwnRows.Method.SESSION : OwnRows.Method.NONE;
         if (isPostgres) {
-            method = OwnRows.Method.LOCAL;
+            method = maySetConfig ? OwnRows.Method.LOCAL : OwnRows.Method.NONE;
         } else if (limitsSingleStatements) {
             method = OwnRows.Method.PREFIX;
         }

@@ -11,7 +11,8 @@ import java.util.concurrent.atomic.AtomicInteger;
 public final class KeyLockCleaner {
     private static final int PAGE_COST = Sql.IDS_MAX;
     private static final int PAGE_COST_AFTER_OLD_ROWS = PAGE_COST / 4;
-    private static final int CREDIT_MAX = 10 * PAGE_COST;
+    /** Enough for 5,000 tokens a second, with a round every 10 s. */
+    private static final int CREDIT_MAX = 100 * PAGE_COST;
 
     private final Database database;
     private final String group;
