@@ -159,7 +159,8 @@ def lose_the_node_of_an_idle_checker(rig: Rig, *, from_clients: bool) -> str:
     broker = rig.broker
     # A client may leave a half message alone unless that names the client's database.
     with psycopg.connect(rig.database.url) as connection:
-        database = "".join(xxh64_hexdigest(part.encode()) for part in contract.run(connection, "identify").fetchone())
+        name_and_server = connection.execute(contract.NAMING["identify"]).fetchone()
+    database = "".join(xxh64_hexdigest(part.encode()) for part in name_and_server)
 
     def wait_for_a_check(key: str, stub: broker_pb2_grpc.BrokerStub) -> None:
         request = broker_pb2.PrepareTransactionRequest(producer_group=broker.group, check_after_ms=1_000)
