@@ -59,6 +59,8 @@ type database struct {
 	// wantedKeepalives are the settings for handlers' transactions, until refusesKeepalives is set.
 	wantedKeepalives  tables.Keepalives
 	refusesKeepalives atomic.Bool
+	// forbidsSetConfig is set once PostgreSQL has refused that function. Handlers then have no bound and no keepalives.
+	forbidsSetConfig atomic.Bool
 
 	mu sync.Mutex
 	// former are the servers that this process has seen replaced, oldest first. Producers go on using such a stamp
@@ -92,9 +94,16 @@ func (db *database) keepalives() tables.Keepalives {
 	return db.wantedKeepalives
 }
 
-// noteRefusal reports whether a transaction has failed because of its keepalives. Later ones then go without.
-func (db *database) noteRefusal(sent tables.Keepalives, err error) bool {
-	if !sent.AreRefusedBy(err) {
+// noteRefusal reports whether a transaction has failed because of its settings. Later ones then go without.
+func (db *database) noteRefusal(sent tables.Conn, err error) bool {
+	if sent.Bound.Wait > 0 && tables.ForbidsSetConfig(err) {
+		if !db.forbidsSetConfig.Swap(true) {
+			db.client.log.Warn("tallymq: The database's account may not call set_config, so a lost worker's locks can " +
+				"stop the handlers for hours. Grant it EXECUTE on that function, and restart.")
+		}
+		return true
+	}
+	if !sent.Keepalives.AreRefusedBy(err) {
 		return false
 	}
 	if !db.refusesKeepalives.Swap(true) {

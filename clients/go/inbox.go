@@ -125,13 +125,16 @@ func (in *inbox[Tx]) checkWatermark(ctx context.Context, conn tables.Conn, m *De
 // pruner waiting until the handler ends.
 func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, bound tables.Bound, isolation sql.IsolationLevel, mayRestart bool) error {
 	began := time.Now()
-	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation}, m.FencingToken != 0)
+	maySetConfig := !in.store.db.forbidsSetConfig.Load()
+	t, err := in.store.begin(ctx, sql.TxOptions{Isolation: isolation}, maySetConfig && m.FencingToken != 0)
 	if err != nil {
 		return &outage{cause: err}
 	}
 	defer t.rollBack(ctx)
-	t.conn.Bound = bound
-	t.conn.Keepalives = t.db.keepalives()
+	if maySetConfig {
+		t.conn.Bound = bound
+		t.conn.Keepalives = t.db.keepalives()
+	}
 	deadlocks := in.store.deadlocks
 	holder := deadlocks.add(t.inner)
 	defer deadlocks.remove(holder)
@@ -147,7 +150,7 @@ func (in *inbox[Tx]) try(ctx context.Context, m *Delivery, bound tables.Bound, i
 	default:
 		err = in.admit(ctx, t.conn, m, began, mayRestart)
 	}
-	if isRestart := errors.Is(err, errSnapshotTaken); isRestart || t.db.noteRefusal(t.conn.Keepalives, err) {
+	if isRestart := errors.Is(err, errSnapshotTaken); isRestart || t.db.noteRefusal(t.conn, err) {
 		deadlocks.remove(holder)
 		t.rollBack(ctx)
 		return in.try(ctx, m, bound, isolation, mayRestart && !isRestart)

@@ -18,6 +18,7 @@ from typing import NamedTuple, TypeVar
 
 from tallymq._db import errors
 from tallymq._db.steps import Rows, Statement, number
+from tallymq._inbox.claim import NOTE_CLAIM
 from tallymq._inbox.keepalive import Keepalive
 from tallymq.types import Postpone
 
@@ -84,7 +85,7 @@ class Bound:
         """
         try:
             if dialect == "postgresql":
-                return (yield from self._on_postgresql(steps, self._keepalive.calls if is_first else ()))
+                return (yield from self._on_postgresql(steps, is_first=is_first))
             if dialect == "mysql":
                 return (yield from self._on_mysql(steps, unguarded, is_wary=is_wary or self.is_wary))
             return (yield from steps)
@@ -93,8 +94,10 @@ class Bound:
                 raise Blocked(dialect) from error
             raise
 
-    def _on_postgresql(self, steps: Steps[Result], settings: Sequence[str]) -> Steps[Result]:
-        unsent = [settings]
+    def _on_postgresql(self, steps: Steps[Result], *, is_first: bool) -> Steps[Result]:
+        if not self._keepalive.may_set_config:
+            return (yield from without_set_config(steps))
+        unsent = [self._keepalive.calls] if is_first else []
 
         def limit(sql: str) -> str:
             return _limited_on_postgresql(sql, self.wait.postgresql_ms, unsent.pop() if unsent else ())
@@ -102,7 +105,7 @@ class Bound:
         try:
             return (yield from _rewritten(steps, limit))
         except Exception as error:
-            if settings:
+            if is_first:
                 self._keepalive.explain(error)
             raise
 
@@ -127,6 +130,11 @@ class Bound:
 
 current: ContextVar[Bound] = ContextVar("tallymq bound")
 """That of the worker whose handler is being called. Sagas lock their rows inside that call."""
+
+
+def without_set_config(steps: Steps[Result]) -> Steps[Result]:
+    """Run steps on the client's own tables without a limit, so that an account may lack the right to `set_config`."""
+    return _rewritten(steps, lambda sql: sql.replace(NOTE_CLAIM, "1"))
 
 
 def _limited_on_postgresql(sql: str, wait_ms: int, settings: Sequence[str]) -> str:

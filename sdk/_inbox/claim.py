@@ -25,7 +25,8 @@ log = logging.getLogger("tallymq")
 
 ROWS_PER_MESSAGE_MAX = 2
 """On PostgreSQL, more rows than one message has are sent as JSON, which takes longer for so few."""
-_NOTE_CLAIM = " RETURNING set_config('tallymq.claim', CAST(created_ms AS text), true)"
+NOTE_CLAIM = "set_config('tallymq.claim', CAST(created_ms AS text), true)"
+"""Lets `confirm` recognize the transaction on PostgreSQL. Without it, that reads the inbox row."""
 _OF_CLAIM = "FROM tallymq_inbox WHERE consumer_group = ? AND message_id = ? AND created_ms = ?"
 _NO_COLUMNS = Statement("")
 
@@ -80,7 +81,7 @@ class InboxClaim:
     def insert_on_postgresql(self, named: Sequence[tuple[str, Stored]], columns: str = "") -> Statement:
         """Return the one statement that inserts the rows. For each new row it returns one that ends with `columns`."""
         rows = self._rows(named)
-        returning = _NOTE_CLAIM + columns
+        returning = f" RETURNING {NOTE_CLAIM}{columns}"
         if len(rows) > ROWS_PER_MESSAGE_MAX:
             ending = schema.INSERT_OR_IGNORE["postgresql"][1] + returning
             return insert_as_json("tallymq_inbox", schema.INBOX_COLUMNS, rows, ending)

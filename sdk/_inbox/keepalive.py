@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 
 from tallymq._db import errors
+from tallymq._db.tables import is_forbidden
 
 log = logging.getLogger("tallymq")
 
@@ -17,7 +18,7 @@ KEEPALIVES = {"tcp_keepalives_idle": 15, "tcp_keepalives_interval": 5, "tcp_keep
 
 
 class KeepaliveRefused(Exception):
-    """The server has refused the settings. The transaction must run again, and will then leave them out."""
+    """The server has refused the settings or `set_config`. The transaction must run again, and then goes without."""
 
 
 def _at_most(name: str, limit: int) -> str:
@@ -36,12 +37,22 @@ class Keepalive:
             limits["tcp_user_timeout"] = timeout_ms
         self.calls = tuple(_at_most(name, limit) for name, limit in limits.items())
         """The expressions that make the settings. Empty once the server has refused them."""
+        self.may_set_config = True
+        """Some take that right away, so that a query cannot change the tenant of row-level security."""
 
     def explain(self, error: Exception) -> None:
-        """Raise KeepaliveRefused if that is why a statement with `calls` has failed."""
+        """Raise KeepaliveRefused if a statement has failed because of `calls`, or of any call of `set_config`."""
         # An ORM's own error quotes the statement, and so names the settings whatever has failed.
         cause = errors.original(error)
         text = errors.first_line(cause)
+        if is_forbidden(cause) and "set_config" in text:
+            if self.may_set_config:
+                self.may_set_config = False
+                log.warning(
+                    "The database's account may not call set_config, so a lost worker's locks can stop the handlers "
+                    "for hours. Grant it EXECUTE on that function, and restart."
+                )
+            raise KeepaliveRefused from error
         if errors.sqlstate(cause) is None or "tcp_" not in text:
             return
         if self.calls:

@@ -54,24 +54,6 @@ def test_the_wait_for_the_librarys_rows_is_bounded_behind_pgbouncer(library, tmp
     assert_conforms(command_of(library), tmp_path, scenarios=scenarios)
 
 
-@pytest.mark.parametrize("library", [JAVA, NODE])
-def test_a_consumer_works_without_the_right_to_call_set_config(library, tmp_path):
-    """Some take that right away, so that a query cannot change the tenant of row-level security."""
-
-    @scenario("lost-workers")
-    def consume_as_a_restricted_role(rig):
-        database = rig.database
-        create_account(database)
-        database.run("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")
-        rig.start()
-        rig.broker.send("first", "second", key="tenant")
-        rig.drain()
-        expect("the rows", database.effects(), ["first", "second"])
-        assert any("set_config" in event["text"] for event in rig.program.peek_all(event="log"))
-
-    assert_conforms(command_of(library), tmp_path, scenarios=[consume_as_a_restricted_role])
-
-
 @pytest.mark.needs_java
 @pytest.mark.needs_mariadb
 def test_javas_loops_back_off_after_a_start_on_a_read_only_database(tmp_path):

@@ -4,6 +4,7 @@ import re
 from dataclasses import replace
 
 from tests.conformance.database import POSTGRESQL
+from tests.conformance.production.managed import create_account
 from tests.conformance.production.steps import expect_committed, wait_ready
 from tests.conformance.program import Transaction
 from tests.conformance.rig import Rig, expect, scenario
@@ -150,12 +151,13 @@ def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
     expect("the stricter settings", settings_with("lax", database_tcp_timeout_ms=50_000), "7 5 3 40000")
 
 
+def apply_in_first_attempt(handler: Transaction) -> None:
+    expect(f"the attempt of {handler.label}", handler.attempt, 1)
+    handler.apply()
+
+
 @scenario("keepalives", database="postgresql")
 def a_server_that_refuses_keepalives_keeps_working(rig: Rig) -> None:
-    def apply_in_first_attempt(handler: Transaction) -> None:
-        expect(f"the attempt of {handler.label}", handler.attempt, 1)
-        handler.apply()
-
     rig.database_link.misspell("tcp_keepalives_idle")
     rig.start()
     rig.broker.send("first", "second", "third")
@@ -163,3 +165,16 @@ def a_server_that_refuses_keepalives_keeps_working(rig: Rig) -> None:
     expect_committed(rig.transfer("sent"))
     rig.expect_handled("first", "second", "third", "sent")
     wait_ready(rig)
+
+
+@scenario("keepalives", database="postgresql")
+def a_consumer_works_without_the_right_to_call_set_config(rig: Rig) -> None:
+    """Some take that right away, so that a query cannot change the tenant of row-level security."""
+    create_account(rig.database)
+    rig.database.run("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC")
+    rig.start()
+    rig.broker.send("first", "second", key="tenant")
+    rig.drain(apply_in_first_attempt)
+    expect("the rows", rig.database.effects(), ["first", "second"])
+    warnings = [event for event in rig.program.peek_all(event="log", level="warning") if "set_config" in event["text"]]
+    expect("the warnings that name set_config", len(warnings), 1)

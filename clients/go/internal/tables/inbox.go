@@ -34,7 +34,8 @@ const (
 // Claim inserts the rows of one message. If all are new, it then locks the key, unless that has no fencing token. For a
 // duplicate, it makes COMMIT wait until a synchronous replica has the earlier row, and so its effect.
 //
-// It needs a Bound, and may return ErrBlocked. On MySQL, IsBelowWatermark must follow the handler.
+// With a Bound, it may return ErrBlocked. Without a Bound and Keepalives it does not call set_config, and so does not
+// mark the transaction. On MySQL, IsBelowWatermark must follow the handler.
 func (c Conn) Claim(ctx context.Context, inbox Inbox, rows []InboxRow, key KeyLock) (found Claim, err error) {
 	claim := c.claimInSteps
 	if c.Dialect == PostgreSQL && key.Token != 0 {
@@ -65,16 +66,21 @@ func (c Conn) claimInSteps(ctx context.Context, inbox Inbox, rows []InboxRow, ke
 // claimAtOnce inserts the rows, locks the key and marks the transaction in one statement of PostgreSQL.
 func (c Conn) claimAtOnce(ctx context.Context, inbox Inbox, rows []InboxRow, key KeyLock) (Claim, error) {
 	const isolation = "current_setting('transaction_isolation')"
+	var settings, restore string
+	if c.isBound(PostgreSQL) {
+		settings = ", " + postgresMarkCall + string(c.Keepalives)
+		restore = ", " + postgresRestore
+	}
 	insert := c.inboxInsert(inbox, rows)
 	// The count needs the whole result of the first INSERT, so the inbox rows are locked before the key's row.
 	upsert := c.keyUpsert(inbox, key, "SELECT ?, ?, ?, ?, ?, ? WHERE (SELECT count(*) FROM claimed) = "+strconv.Itoa(len(rows)))
 	claim := Statement{
 		SQL: "WITH claimed AS (" + insert.SQL + " RETURNING 1), locked AS (" + upsert.SQL + " RETURNING token) " +
-			"SELECT (SELECT token FROM locked), " + isolation + ", " + postgresMarkCall + string(c.Keepalives),
+			"SELECT (SELECT token FROM locked), " + isolation + settings,
 		Args: slices.Concat(insert.Args, upsert.Args),
 	}
 	// This is a statement of its own, because its snapshot must be later than the lock. At SERIALIZABLE it reads nothing.
-	read := selectHighest(inbox, key, ", "+postgresRestore)
+	read := selectHighest(inbox, key, restore)
 	read.SQL += " AND " + isolation + " <> 'serializable'"
 	results, err := c.queryAll(ctx, claim, read)
 	if err != nil {

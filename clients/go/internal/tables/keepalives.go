@@ -31,3 +31,9 @@ func lower(name string, value int64) Keepalives {
 func (k Keepalives) AreRefusedBy(err error) bool {
 	return k != "" && len(code(err)) == 5 && hasText(err, "tcp_")
 }
+
+// ForbidsSetConfig reports whether a statement has failed because the account may not call PostgreSQL's set_config.
+// Some take that right away, so that a query cannot change the tenant of row-level security.
+func ForbidsSetConfig(err error) bool {
+	return hasCode(err, "42501") && hasText(err, "set_config")
+}
