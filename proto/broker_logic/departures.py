@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec import Struct
+
 from tallymq.proto import admin_pb2 as pb
 from tallymq.proto.broker_logic.errors import Error, Refused
 from tallymq.proto.broker_logic.lag import unfinished_on
@@ -14,8 +16,7 @@ from tallymq.txn.model.types import GroupOptions, View
 from tallymq.txn.queries import departures, lookup
 
 
-@dataclass(frozen=True)
-class Stake:
+class Stake(Struct, frozen=True, array_like=True):
     """What a group has on one queue. Without a position there, all the queue's messages count as `unread`."""
 
     has_position: bool

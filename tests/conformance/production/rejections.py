@@ -36,7 +36,7 @@ def expect_rejections(rig: Rig, cause: str, mend: Callable[[], object]) -> None:
     rig.wait_for("a commit", lambda: rig.transfer("after").outcome() == "committed")
 
 
-@scenario("rejected-credentials")
+@scenario("rejected-credentials", is_slow=True)
 def an_expired_key_a_deleted_key_and_a_revoked_grant_are_named(rig: Rig) -> None:
     with secured(rig) as account:
         admin = rig.broker.admin
