@@ -189,7 +189,7 @@ needs = [ -e build/$(1)/bin/python ] || { echo 'Skipped: needs `make $(1)`'; exi
 
 # The guard depends on CPython's structures and on sqlite3, which differ in each version.
 GUARD_FILES = $(sort $(wildcard $(patsubst %,tests/sdk/databases/test_%.py, \
-	*guard* process_wide_changes slips *savepoints rolled_back_*)))
+	*guard* process_wide_changes commits_by_user_code *savepoints rolled_back_*)))
 
 long-guard312 long-guard313 long-guard314: long-guard%: .venv/installed
 	@$(call needs,python$*); $(IN_MEMORY) build/python$*/bin/python $(RUN_PYTEST) $(QUICK) $(GUARD_FILES)
@@ -236,7 +236,7 @@ build/mysql/bin/mysqld:
 .PHONY: soak-mysql
 soak-mysql: mysqlclient build/mysql/bin/mysqld
 	@$(PYTEST) -m needs_mysql
-	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_slips.py tests/sdk/inbox/test_hidden_rows.py
+	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_commits_by_user_code.py tests/sdk/inbox/test_hidden_rows.py
 
 build/kubernetes/bin/kube-apiserver:
 	@micromamba create -y -q -p '$(CURDIR)/build/kubernetes' -c conda-forge kubernetes-client kubernetes-server etcd
