@@ -267,7 +267,7 @@ def test_a_busy_cluster_gives_its_cpu_cost_and_its_trends(tallymq, server):
     }
     row = re.split(r" {2,}", tallymq("plan").out.splitlines()[1])
     assert row == ["n1", "4,000", "80%", "not at this trend", "5.0 GiB", "in 1d2h"]
-    documented = (GUIDE.parents[1] / "cli.md").read_text(encoding="utf-8")
+    documented = (GUIDE.parents[1] / "cli-json.md").read_text(encoding="utf-8")
     for name in (*found, *found["workload"], *found["plan"], *trend):
         assert re.search(rf"[`{{ ]{name}[`,}}]", documented), name
 

@@ -119,7 +119,7 @@ def test_the_document_names_every_field_that_is_printed(tallymq: Tallymq, server
     server.will("CancelOperation", admin.CancelOperationReply(steps=steps))
     server.will("TransferShard", admin.TransferShardReply(steps=steps))
     server.will("RemoveNode", admin.RemoveNodeReply(steps=steps))
-    text = DOCUMENT.read_text(encoding="utf-8")
+    text = DOCUMENT.with_name("cli-json.md").read_text(encoding="utf-8")
     for words in (("topic", "show", "t"), ("message", "get", replies.ID), ("group", "show", "g"),
                   ("cluster", "status"), ("explain", "TMQ-TXN-001"), ("operation", "show", "7"),
                   ("operation", "cancel", "7", "--dry-run"), ("shard", "transfer", "0", "n", "--dry-run"),
