@@ -1,4 +1,4 @@
-"""A client that follows the steps of docs/guides/other-languages.md on PostgreSQL, and has no code for checks.
+"""A client that follows the steps of clients/writing-a-client.md on PostgreSQL, and has no code for checks.
 
 Its service starts `tallymq relay` for them. Its receiver has only the steps that concern its read-only connection.
 """

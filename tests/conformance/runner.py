@@ -41,7 +41,7 @@ def _scenarios_in(*modules: ModuleType) -> list[Scenario]:
     return [each for module in modules for each in vars(module).values() if isinstance(each, Scenario)]
 
 
-RULES = "docs/guides/other-languages.md"
+RULES = "clients/writing-a-client.md"
 PRODUCTION_RULES = "docs/libraries.md"
 SCENARIOS = _scenarios_in(sending, receiving)
 PRODUCTION_SCENARIOS = _scenarios_in(

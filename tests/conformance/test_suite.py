@@ -44,7 +44,7 @@ OTHER_REASONS = {
 
 
 def test_each_scenario_names_a_rule_and_each_rule_has_a_scenario():
-    titles = {"other-languages", "writing-a-client", "sending", "answering-checks", "receiving"}
+    titles = {"writing-a-client", "sending", "answering-checks", "receiving"}
     titles |= {"early-ends", "the-process", "mysql-and-sqlite"}
     # The production level tests this one.
     titles.add("blocked-messages")

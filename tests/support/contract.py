@@ -1,11 +1,13 @@
-"""The SQL statements of docs/guides/other-languages.md."""
+"""The SQL statements of clients/writing-a-client.md."""
 
 import re
 from pathlib import Path
 
 import psycopg
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "guides" / "other-languages.md"
+from tests.support.paths import ROOT
+
+PAGE = ROOT / "clients/writing-a-client.md"
 
 
 def statements_of(page: Path) -> dict[str, str]:
@@ -14,7 +16,7 @@ def statements_of(page: Path) -> dict[str, str]:
 
 
 STATEMENTS = statements_of(PAGE)
-NAMING = statements_of(PAGE.parents[1] / "table-sql.md")
+NAMING = statements_of(ROOT / "docs/table-sql.md")
 
 
 def run(connection: psycopg.Connection, name: str, *values: object) -> psycopg.RawCursor:

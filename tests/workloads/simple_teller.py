@@ -1,4 +1,4 @@
-"""Like bank_teller, but with the simple API and the SQL of docs/guides/other-languages.md. PostgreSQL only."""
+"""Like bank_teller, but with the simple API and the SQL of clients/writing-a-client.md. PostgreSQL only."""
 
 import json
 import secrets

@@ -1,4 +1,4 @@
-/** Runs handlers by the rules of docs/guides/other-languages.md. */
+/** Runs handlers by the rules of clients/writing-a-client.md. */
 @NullMarked
 package tallymq.internal.receiving;
 
