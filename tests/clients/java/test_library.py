@@ -44,7 +44,8 @@ def prepare_guide(boot, cluster, folder):
     """Compile GuideTest into a folder, with the examples and the settings from the guide's page."""
     for topic in ("orders", "answers", "points", "bills", "withdrawals", "refunds", "shop.replies"):
         cluster.create_topic(topic)
-    blocks = re.findall(r"```(?:java|yaml)\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
+    pages = GUIDE.read_text("utf-8") + GUIDE.with_name("java-interceptors.md").read_text("utf-8")
+    blocks = re.findall(r"```(?:java|yaml)\n(.*?)```", pages, re.DOTALL)
 
     def block_with(text):
         [block] = [block for block in blocks if text in block]
