@@ -62,7 +62,7 @@ def test_no_sample_is_published_to_a_topic_that_an_example_consumes() -> None:
     assert published & consumed == set()
 
 
-@pytest.mark.parametrize("guide", ["transactions.md", "go.md", "java.md", "node.md"])
+@pytest.mark.parametrize("guide", ["transaction-limits.md", "go.md", "java.md", "node.md"])
 def test_the_rules_count_the_exceptions_of_each_guide(guide: str) -> None:
     section = (GUIDES / guide).read_text("utf-8").partition("\n## Exceptions to the rules\n")[2]
     items = re.findall(r"^(?:- |\| (?!---).*\n(?!\| ---))", section.partition("\n#")[0] + "\n", re.MULTILINE)
