@@ -202,7 +202,7 @@ def test_a_shipment_that_was_not_deleted_is_in_a_restored_topic_once(engine, is_
 
 @pytest.mark.soak
 def test_an_outbox_is_unlocked_as_the_manual_says_after_the_nodes_went_back(engine, code_of, tmp_path):
-    page, log = (ROOT / "docs/upgrading.md").read_text(encoding="utf-8"), tmp_path / "relay.txt"
+    page, log = (ROOT / "docs/upgrading-older.md").read_text(encoding="utf-8"), tmp_path / "relay.txt"
     with Cluster.create(tmp_path, 1, SETTINGS) as cluster:
         cluster.start()
         (node,), outbox = cluster.nodes, Outbox(cluster, engine, "bank")
