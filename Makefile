@@ -38,7 +38,7 @@ export PATH := $(CURDIR)/build/actionlint/bin:$(CURDIR)/build/buf/bin:$(CURDIR)/
 	simulate mutants chaos fuzz bench bench-compare hot-path mysqlclient python314 clean FORCE soak long-tests \
 	demo-console docs endurance long-faults long-simulator soak-tests soak-faults soak-mutants soak-fuzz soak-simulator \
 	soak-chaos soak-product static-checks conventions soak-python314 catalogue \
-	oldest-drivers agents python312 python313 long-guard312 long-guard313 long-guard314
+	figures oldest-drivers agents python312 python313 long-guard312 long-guard313 long-guard314
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -353,6 +353,9 @@ docs: .venv/installed ## Build the manual into build/docs/html; a broken link fa
 
 bench: .venv/installed ## Benchmark this machine (ARGS="--seconds 10"); writes build/bench/
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)
+
+figures: .venv/installed ## Measure docs/performance.md and print its tables, as root (ARGS="--only keys" repeats a part)
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks.figures $(ARGS)
 
 # Counts calls or instructions, which load does not affect. ARGS="--functions 40" lists functions, --profile times them.
 hot-path: .venv/installed ## Compare the cost per frame with the saved baseline (ARGS=--instructions, --save)

@@ -55,12 +55,11 @@ def commit() -> str:
     return ran.stdout.strip()
 
 
-def as_json(rows: Sequence[Row], settings: Mapping[str, object]) -> dict[str, object]:
-    """Return the saved form of a run."""
+def circumstances() -> dict[str, object]:
+    """Return the time, the commit and the machine, as a result file records them."""
     return {
-        "format": FORMAT,
         "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
-        "commit": settings.get("commit") or commit(),
+        "commit": commit(),
         "machine": {
             "cores": os.cpu_count(),
             "memory_mb": psutil.virtual_memory().total >> 20,
@@ -68,6 +67,15 @@ def as_json(rows: Sequence[Row], settings: Mapping[str, object]) -> dict[str, ob
             "system": platform.platform(),
         },
         "python": platform.python_version(),
+    }
+
+
+def as_json(rows: Sequence[Row], settings: Mapping[str, object]) -> dict[str, object]:
+    """Return the saved form of a run."""
+    return {
+        "format": FORMAT,
+        **circumstances(),
+        "commit": settings.get("commit") or commit(),
         "settings": dict(settings),
         "rows": [row.to_json() for row in rows],
     }

@@ -22,14 +22,20 @@ VERSION = "v2.15.3"
 SERVERS = 3
 
 
+def install(build: Path) -> Path:
+    """Install nats-server below `build` unless it is there, and return its path. Raises RuntimeError."""
+    program = build.resolve() / f"nats-{VERSION}" / "nats-server"
+    if not program.exists():
+        program.parent.mkdir(parents=True, exist_ok=True)
+        package = f"github.com/nats-io/nats-server/v2@{VERSION}"
+        go(program.parent, "install", WITHOUT_RACE_DETECTOR, package, GOBIN=str(program.parent))
+    return program
+
+
 @contextmanager
 def rival(work: Work, folder: Path, options: argparse.Namespace) -> Iterator[Callable[[], Figures]]:
     """Install nats-server, and yield the function that measures one round on new servers."""
-    installed = options.build.resolve() / f"nats-{VERSION}"
-    if not (installed / "nats-server").exists():
-        package = f"github.com/nats-io/nats-server/v2@{VERSION}"
-        go(folder, "install", WITHOUT_RACE_DETECTOR, package, GOBIN=str(installed))
-    yield partial(measure, installed / "nats-server", work, folder, options)
+    yield partial(measure, install(options.build), work, folder, options)
 
 
 def measure(program: Path, work: Work, parent: Path, options: argparse.Namespace) -> Figures:
