@@ -155,7 +155,7 @@ class NodeLinks:
         try:
             async with await self._channel(address) as channel:
                 method = f"/{SERVICE}/{PLAIN_METHOD if self._tls is None else TLS_METHOD}"
-                call = channel.stream_stream(method, None, None)(None)
+                call: grpc.aio.StreamStreamCall[bytes, bytes] = channel.stream_stream(method, None, None)(None)
                 link = Link(partial(_read, call), partial(_write, call))
                 node = await self._handshake(link)
                 self.failures.pop(address, None)

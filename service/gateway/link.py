@@ -37,7 +37,7 @@ SILENT_PINGS_MAX = 5
 """Ping intervals of silence after which a link is closed. Counting them keeps a paused process from timing out."""
 QUEUE_BYTES_MAX = 32 << 20
 WRITE_BYTES = 1 << 20
-END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
+END: Any = grpc.aio.EOF
 
 _Hello = TypeVar("_Hello")
 

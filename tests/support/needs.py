@@ -85,6 +85,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_postgres": missing_postgres,
     "needs_mariadb": lambda: missing_program("mariadbd"),
     "needs_mysql": lambda: None if (ROOT / "build/mysql/bin/mysqld").exists() else "needs `make soak PARTS=mysql`",
+    "needs_newest": lambda: None if os.environ.get("TEST_ON_NEWEST") else "needs `make soak PARTS=newest`",
     "needs_eatmydata": lambda: missing_program("eatmydata"),
     "needs_buf": lambda: missing_program("buf") or missing_program("protoc"),
     "needs_go": missing_go,

@@ -76,7 +76,7 @@ def check_metadata(context: Context, cluster: str) -> list[str]:
     return headers
 
 
-class Forwardable(grpc.GenericRpcHandler):  # type: ignore[type-arg]
+class Forwardable(grpc.GenericRpcHandler):
     """A service that forwards the calls that ask for it. `forwarded` takes the target node, or "" for the leader."""
 
     def __init__(self, direct: GenericHandler, forwarded: Callable[[str], GenericHandler]) -> None:

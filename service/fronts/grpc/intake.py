@@ -22,7 +22,7 @@ from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
 
 Context = grpc.aio.ServicerContext[Any, Any]
-END: Any = grpc.aio.EOF  # type: ignore[attr-defined]
+END: Any = grpc.aio.EOF
 """What a read returns once the client has half-closed the stream."""
 READS_MAX = 128
 """Requests that are being read at a time; further ones wait. gRPC tells a request's size only once it has all of it."""

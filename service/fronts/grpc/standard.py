@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 import grpc
 import structlog
@@ -29,8 +29,8 @@ from tallymq.service.fronts.grpc.fields import WAITING_REQUEST_BYTES_MAX, decode
 from tallymq.service.fronts.grpc.intake import END, Context, StrangerReads
 from tallymq.service.fronts.grpc.status import abort
 
-Status = int
-"""A `health_pb2.HealthCheckResponse.ServingStatus`, which protobuf makes a plain number."""
+Methods: TypeAlias = "dict[str, grpc.RpcMethodHandler[Any, Any]]"
+Status: TypeAlias = "health_pb2.HealthCheckResponse.ServingStatus"
 ERROR_FILES = (any_pb2.DESCRIPTOR, duration_pb2.DESCRIPTOR, status_pb2.DESCRIPTOR, error_details_pb2.DESCRIPTOR)
 """The types of an error's details, dependencies first. Tools such as grpcurl look them up by reflection."""
 WATCHES_MAX = 10_000
@@ -53,7 +53,7 @@ class Standard:
         for file in (*files, *ERROR_FILES, health_pb2.DESCRIPTOR, reflection_pb2.DESCRIPTOR):
             pool.AddSerializedFile(file.serialized_pb)
         reflected = (*names, health.SERVICE_NAME, reflection.SERVICE_NAME)
-        self._reflection = reflection_aio.ReflectionServicer(reflected, pool=pool)
+        self._reflection = reflection_aio.ReflectionServicer(reflected, pool=pool)  # type: ignore[no-untyped-call]
 
     async def set_health(self, status: Status) -> None:
         """Set the status of all services and notify watchers."""
@@ -63,13 +63,15 @@ class Standard:
 
     def handlers(self, core: Core) -> tuple[GenericHandler, ...]:
         """Return the handlers to register with a gRPC server."""
-        of_health = {
+        of_health: Methods = {
             "Check": grpc.stream_unary_rpc_method_handler(_guarded(self._check), None, serialize),
             "List": grpc.stream_unary_rpc_method_handler(_guarded(self._list), None, serialize),
             "Watch": grpc.stream_stream_rpc_method_handler(_guarded(self._watch), None, serialize),
         }
         reflect = _guarded(partial(self._reflect, core))
-        of_reflection = {"ServerReflectionInfo": grpc.stream_stream_rpc_method_handler(reflect, None, serialize)}
+        of_reflection: Methods = {
+            "ServerReflectionInfo": grpc.stream_stream_rpc_method_handler(reflect, None, serialize),
+        }
         return (
             grpc.method_handlers_generic_handler(health.SERVICE_NAME, of_health),
             grpc.method_handlers_generic_handler(reflection.SERVICE_NAME, of_reflection),
