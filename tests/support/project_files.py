@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.support.paths import ROOT
 
 PACKAGES = ("proto", "raftlog", "sdk", "service", "txn")
-OTHERS = ("tests", "examples", "benchmarks")
+OTHERS = ("tests", "examples", "benchmarks", "packaging/release")
 GENERATED = re.compile(r"_pb2(_grpc)?\.pyi?$")
 BUILT = {"__pycache__", "dist", "generated", "node_modules", "tallymqv1", "target"}
 DOCUMENTS = (".md", ".py", ".toml", ".proto", ".go", ".txt", ".sh", ".service", ".sql", ".json", ".java", ".js", ".ts")
@@ -18,7 +18,10 @@ def files(*folders: str, suffixes: tuple[str, ...] = (".py",)) -> Iterator[Path]
     """Return the project's files under these folders, except generated ones."""
     for folder in folders:
         for path in sorted((ROOT / folder).rglob("*")):
-            if path.suffix in suffixes and BUILT.isdisjoint(path.parts) and not GENERATED.search(path.name):
+            if path.suffix not in suffixes or GENERATED.search(path.name):
+                continue
+            # The checkout itself may be in a folder with such a name.
+            if BUILT.isdisjoint(path.parts[len(ROOT.parts) :]):
                 yield path
 
 
