@@ -23,7 +23,7 @@ TEST_WORKERS = $(or $(TEST_PROCESSES),$(shell echo $$(( 2 * $$(nproc 2>/dev/null
 SIMULATED_SEEDS ?= 4
 SIMULATED_MINUTES ?= 0.5
 PACKAGES := proto raftlog service sdk txn
-OURS := $(PACKAGES) tests examples benchmarks docs/site
+OURS := $(PACKAGES) tests examples benchmarks docs/site packaging/release
 # These tests only read the project's files, so they run with the linters.
 CONVENTIONS := tests/test_tidy.py
 # Without it `python -m` would put this folder first on the path, and each package would be importable under two names.
@@ -350,6 +350,14 @@ docs: .venv/installed ## Build the manual into build/docs/html; a broken link fa
 	@$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs/site \
 		--doctree-dir build/docs/doctrees build/docs/source build/docs/html
 	@echo "Open build/docs/html/index.html"
+
+.PHONY: dist version
+dist: .venv/installed ## Build the files of a release into dist/ (needs Git, npm, a JDK, Maven and Helm)
+	@$(BIN)/python packaging/release/build_dist.py
+
+# The shell takes TO from the environment, so that it never interprets the text.
+version: ## Print the version, or raise it everywhere (TO=1.2.0)
+	@python3 packaging/release/version.py $(if $(filter command line,$(origin TO)),-- "$$TO")
 
 bench: .venv/installed ## Benchmark this machine (ARGS="--seconds 10"); writes build/bench/
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m benchmarks $(ARGS)

@@ -1,7 +1,6 @@
 """What the Java library repeats from other parts of the repository agrees with them. This needs no Java."""
 
 import re
-from importlib.metadata import version
 
 from google.protobuf import any_pb2
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto
@@ -33,7 +32,3 @@ def declaration(field):
     elif field.is_repeated:
         kind = f"repeated {kind}"
     return f"{kind} {field.name} = {field.number}"
-
-
-def test_the_library_has_the_version_of_the_product():
-    assert re.search("<version>(.*)</version>", (LIBRARY / "pom.xml").read_text("utf-8"))[1] == version("tallymq")
