@@ -1,0 +1,61 @@
+# check-jsonschema checks this file, but Dependabot has not yet read it.
+# The lower bounds of the libraries are promises to their users, so routine updates must not raise them.
+# The image is left out: its base follows its tag, and a newer Python needs wheels of rocksdict first.
+version: 2
+updates:
+  - package-ecosystem: github-actions
+    directories: [/]
+    schedule:
+      interval: monthly
+    groups:
+      actions:
+        patterns: ["*"]
+
+  # A limit of 0 leaves only the security updates. `make constraints` makes the routine ones.
+  - package-ecosystem: pip
+    directories: [/]
+    schedule:
+      interval: monthly
+    open-pull-requests-limit: 0
+
+  - package-ecosystem: npm
+    directories: [/clients/node]
+    schedule:
+      interval: monthly
+    versioning-strategy: increase-if-necessary
+    groups:
+      npm:
+        patterns: ["*"]
+        update-types: [minor, patch]
+
+  # The core's jar contains gRPC, Netty and protobuf, so its users cannot update them.
+  - package-ecosystem: maven
+    directories: [/clients/java]
+    schedule:
+      interval: monthly
+    groups:
+      maven:
+        patterns: ["*"]
+    ignore:
+      # The library is compiled against the oldest supported line of what the application supplies.
+      - dependency-name: "org.springframework*"
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: "org.hibernate.orm:*"
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: "org.mybatis:*"
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: "jakarta.persistence:*"
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: "tools.jackson.core:*"
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      - dependency-name: "io.opentelemetry:*"
+        update-types: ["version-update:semver-major", "version-update:semver-minor"]
+      # Its later versions do not run on Java 17.
+      - dependency-name: com.google.errorprone:error_prone_core
+
+  # Each version in go.mod is a lower bound, so these too get only security updates.
+  - package-ecosystem: gomod
+    directories: [/clients/go, /clients/go/integration, /examples/go]
+    schedule:
+      interval: monthly
+    open-pull-requests-limit: 0
