@@ -4,7 +4,7 @@ Every client that has an outbox runs a shipper, and so does the relay (`tallymq 
 producer group work at a time. The table of the leases keeps its released name, `tallymq_relay`.
 
 - `fallback` decides when a transaction uses the outbox instead of half messages, and `rows` writes to the table.
-- `shipper` is the loop, and `pacing` sets the pause between its rounds.
-- Each round takes the lease (`leases`) and finds rows (`reading`). It publishes them through `shipping`, or through
-  `halves` while a node is too old for that.
+- `shipper` is the loop. `schedule` has the pauses between its rounds, and `pacing` the length of one under load.
+- Each round takes the lease (`leaseholder`, with the SQL in `leases`) and finds rows (`reading`). It publishes them
+  through `shipping`, or through `halves` while a node is too old for that.
 """

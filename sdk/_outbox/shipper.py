@@ -2,20 +2,16 @@
 
 That holds however many shippers of the group run. `leases` and `shipping` state the invariants behind it.
 
-In outbox mode the shipper lingers: after a shipment it keeps the lease and polls quickly for a moment. A shipment then
-costs one database commit and one publish, and the rows of other processes go out as promptly as the rows of its own
-process.
-
-A commit wakes only the shipper of its own process. NOTIFY would wake the others too, but PostgreSQL serializes the
-commits that use NOTIFY. So the shipper lingers for 250 ms instead, and polls every 10 to 40 ms.
+A shipper has three states at any time, each with its invariants: its `Phase`, its `LeaseState` (see `leaseholder`),
+and between two rounds its `Pause` (see `schedule`).
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import enum
 import logging
-import secrets
 import time
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from functools import partial
@@ -27,13 +23,14 @@ from tallymq._db.checker import Checker
 from tallymq._db.errors import codes
 from tallymq._db.reach import Reach
 from tallymq._db.tables import is_refusal
-from tallymq._outbox import leases, reading, rows
+from tallymq._outbox import reading, rows, schedule
 from tallymq._outbox.fallback import Outbox, holding_topics, may_hold_keys, refresh_order
 from tallymq._outbox.halves import SKIP_S, HalfShipper, ShipperRuntime
+from tallymq._outbox.leaseholder import Leaseholder, LeaseState
 from tallymq._outbox.leases import Round
-from tallymq._outbox.pacing import Pacing
 from tallymq._outbox.rows import Row
-from tallymq._outbox.shipping import SUPERSEDED, UNSUPPORTED, Support, Tenure
+from tallymq._outbox.schedule import Pause, Schedule
+from tallymq._outbox.shipping import SUPERSEDED, UNSUPPORTED
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import RETRIED
 from tallymq._transactions.markers import MarkerCleaner
@@ -49,14 +46,6 @@ from tallymq.types import jitter
 
 log = logging.getLogger("tallymq")
 
-PAUSE_S = 1.0
-"""The poll interval while rows wait that cannot be shipped yet."""
-IDLE_S_MAX = 30.0
-"""The longest poll interval of an idle fallback. Every such client polls forever, each time on a new connection."""
-LINGER_S = 0.25
-"""How long the shipper keeps its lease after a shipment, in outbox mode."""
-LINGER_POLL_S, LINGER_POLL_S_MAX = 0.01, 0.04
-"""The poll interval while the shipper lingers. It grows slowly for as long as no poll finds another process's rows."""
 STORE_S = 10.0
 """The timeout for a shipment."""
 RELEASE_S = 1.0
@@ -78,6 +67,19 @@ def warn_of_unshipped_rows(group: str) -> None:
     )
 
 
+class Phase(enum.Enum):
+    """The stages of a shipper's life. It passes through them in this order, and never goes back."""
+
+    NEW = enum.auto()
+    """There is no task, and `close` does nothing."""
+    RUNNING = enum.auto()
+    """The task alternates between rounds and pauses, whatever errors they meet. Only it uses the lease."""
+    CLOSING = enum.auto()
+    """The task still ships, but no longer lingers. `close` warns of rows that this client writes from now on."""
+    CLOSED = enum.auto()
+    """The task has ended, and `close` gives up the lease. `wake` itself warns of further rows."""
+
+
 class Shipper:
     """The outbox shipper of one client. Runs on the engine's loop."""
 
@@ -88,51 +90,48 @@ class Shipper:
         self._checker = checker
         self._outbox = outbox
         self._reach = Reach(checker, ["tallymq_outbox"])
-        self._holding: frozenset[str] = frozenset()
-        """The result of `holding_topics` at the time when this round read its rows."""
-        self._owner = secrets.token_hex(16)
-        self._support = Support(engine)
-        self._tenure: Tenure | None = None
-        self._renewing: asyncio.Task[None] | None = None
+        self._is_primary = engine.settings.mode == "outbox"
+        """Whether the outbox carries all messages, and not only those of an outage."""
+
+        self._phase = Phase.NEW
+        self._lease = Leaseholder(engine, checker, outbox.group)
+        self._schedule = Schedule()
+        self._task: asyncio.Task[None] | None = None
+        self._stepping = asyncio.Lock()
+        """Locked during a round, and by `close` so that no further round begins."""
+        self._is_resting = False
+        """True during the pause after a round that has succeeded and left nothing to ship."""
+        self._has_written = False
+        """Whether this client has written rows: at all, or from CLOSING on, since that phase began."""
+
         self._rows_max = reading.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
-        self._failed = False
-        """Whether the last shipment failed at the broker, perhaps on only one of its shards."""
-        self._failures = 0
-        self.streak = FailureStreak("Shipping the outbox")
-        self._warn_times: dict[Hashable, float] = {}
+        self._holding: frozenset[str] = frozenset()
+        """The result of `holding_topics` at the time when this round read its rows."""
+        self._created: set[str] = set()
+        """Topics that exist now, and may have rows that were rejected before they did."""
         self._skipped_until: dict[str, float] = {}
         """Skipped topics, each with the loop time at which it is tried again."""
         self._halves = HalfShipper(engine, checker, halves, cleaner, self._skipped_until)
-        self._created: set[str] = set()
-        """Topics that exist now, and may have rows that were rejected before they did."""
-        self._idle_s = 0.0
-        """The current poll interval. It doubles while there is nothing to do."""
-        self._is_primary = engine.settings.mode == "outbox"
-        """Whether the outbox carries all messages, and not only those of an outage."""
-        self._linger_s = LINGER_S if self._is_primary else 0.0
-        self._linger_until = 0.0
-        self._poll_s = LINGER_POLL_S
-        self._pacing = Pacing()
-        self._gather_s = 0.0
-        self._stepping = asyncio.Lock()
-        self._is_held_elsewhere = False
-        self._has_written = self._is_closed = False
-        self._is_resting = False
-        """True while the shipper waits after a round that left nothing to ship."""
-        self._wake = asyncio.Event()
-        self._task: asyncio.Task[None] | None = None
+
+        self._failed = False
+        """Whether the last shipment failed at the broker, perhaps on only one of its shards."""
+        self._failures = 0
+        """How many rounds have failed at the broker. A further one ends the wait of `close`."""
+        self.streak = FailureStreak("Shipping the outbox")
+        self._warn_times: dict[Hashable, float] = {}
 
     def start(self) -> None:
         """Start the shipper's task."""
-        if self._task is None:
+        if self._phase is Phase.NEW:
             self._task = asyncio.create_task(self._run())
+            self._phase = Phase.RUNNING
 
     def wake(self) -> None:
         """Poll now: this client has written rows."""
         self._has_written = True
-        self._wake.set()
-        if self._is_closed:
+        self._schedule.wake_up.set()
+        if self._phase is Phase.CLOSED:
             warn_of_unshipped_rows(self._outbox.group)
 
     def retry_topic(self, topic: str) -> None:
@@ -140,7 +139,7 @@ class Shipper:
 
         def note() -> None:
             self._created.add(topic)
-            self._wake.set()
+            self._schedule.wake_up.set()
 
         note()
         # Another shipper may have looked for the topic just before it was created, and may reject the topic's rows only
@@ -150,12 +149,17 @@ class Shipper:
     @property
     def is_woken(self) -> bool:
         """Whether the shipper will look for this client's rows again without a further `wake`. Thread-safe."""
-        return self._has_written and self._wake.is_set()
+        return self._has_written and self._schedule.wake_up.is_set()
 
     @property
     def is_settled(self) -> bool:
         """False while rows of outbox mode are known to wait. Thread-safe."""
-        return not self._is_primary or (self._is_resting and not self._wake.is_set())
+        return not self._is_primary or (self._is_resting and not self._schedule.wake_up.is_set())
+
+    @property
+    def _linger_s(self) -> float:
+        """How long the shipper keeps its lease after a shipment."""
+        return schedule.LINGER_S if self._is_primary and self._phase is Phase.RUNNING else 0.0
 
     async def close(self, deadline: float) -> None:
         """Stop and release the lease. The next shipper completes an interrupted shipment.
@@ -165,27 +169,28 @@ class Shipper:
         """
         if self._task is None:
             return
-        self._linger_s = self._linger_until = 0.0
-        must_drain, self._has_written = self._is_primary and self._has_written, False
+        if self._phase is Phase.RUNNING:
+            self._phase = Phase.CLOSING
+        must_drain = self._is_primary and self._has_written
+        self._has_written = False
         leaves_rows = must_drain and not await self._drain(deadline)
         with contextlib.suppress(TimeoutError):
             # Let the running round finish, because an interrupted round would leave the lease locked.
             async with asyncio.timeout(0 if self._failed else RELEASE_S):
                 await self._stepping.acquire()
         await stop_tasks([self._task])
-        self._is_closed = True
+        self._phase = Phase.CLOSED
         if leaves_rows or self._has_written:
             warn_of_unshipped_rows(self._outbox.group)
         try:
             async with asyncio.timeout(RELEASE_S):
-                await self._release()
-                await self._checker.run(lambda _dialect: leases.leave(self._outbox.group, self._owner))
+                await self._lease.leave()
         except Exception as error:  # noqa: BLE001 - the lease also expires by itself
             log.info("The outbox shipper's lease could not be released: %s: %s", type(error).__name__, error)
 
     async def _drain(self, deadline: float) -> bool:
         """Wait until any shipper has sent the rows that exist now. Return False if that fails or takes too long."""
-        self._wake.set()
+        self._schedule.wake_up.set()
         failures = self._failures
         with contextlib.suppress(Exception):
             async with asyncio.timeout_at(deadline + RELEASE_S):
@@ -195,7 +200,7 @@ class Shipper:
                 ):
                     if self._failures > failures or self._engine.loop.time() >= deadline:
                         return False
-                    await asyncio.sleep(2 * LINGER_POLL_S)
+                    await asyncio.sleep(2 * schedule.LINGER_POLL_S)
                 return True
         return False
 
@@ -210,7 +215,7 @@ class Shipper:
                 self.streak.succeeded()
                 if has_more:
                     continue
-                self._is_resting = not self._is_held_elsewhere and not (self._tenure and self._tenure.has_work)
+                self._is_resting = self._lease.state is not LeaseState.HELD_ELSEWHERE and not self._lease.has_work
             except TallyError as error:
                 level = self._level_of(error.name) if self._is_primary or not error.retryable else logging.INFO
                 log.log(level, "The outbox cannot be shipped now; its messages wait: %s", error)
@@ -222,40 +227,34 @@ class Shipper:
                 self._log_database_error(error, has_failed_before)
                 if has_failed_before:
                     # While the error lasts, wake-ups must not shorten the pause: each attempt opens a connection.
-                    await asyncio.gather(self._pause(), asyncio.sleep(jitter(PAUSE_S)))
+                    await asyncio.gather(self._pause(), asyncio.sleep(jitter(schedule.PAUSE_S)))
                     continue
                 has_failed_before = True
             await self._pause()
 
     async def _pause(self) -> None:
-        """Wait for new rows or the next poll.
-
-        While a topic is unavailable, every commit adds rows for it, so wake-ups are ignored. Rows of other topics then
-        wait for up to a second too. Wake-ups are also ignored while another shipper lingers, because that shipper will
-        find the rows.
-        """
+        """Wait for new rows or the next poll."""
         if not self._outbox.is_fully_available or (self._is_primary and self._failed):
-            await asyncio.sleep(jitter(PAUSE_S))
-        elif self._is_primary and self._is_held_elsewhere:
-            await asyncio.sleep(LINGER_S)
-        elif self._gather_s:
-            await asyncio.sleep(self._gather_s)
+            pause = Pause.BACKING_OFF
+        elif self._is_primary and self._lease.state is LeaseState.HELD_ELSEWHERE:
+            pause = Pause.STANDING_BY
+        elif self._schedule.gather_s:
+            pause = Pause.GATHERING
+        elif self._lease.state is LeaseState.PUBLISHING:
+            pause = Pause.LINGERING
         else:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._poll_s if self._tenure else jitter(self._idle_s or PAUSE_S)):
-                    await self._wake.wait()
-                    self._idle_s = 0.0
+            pause = Pause.IDLE
+        await self._schedule.wait(pause)
 
     async def step(self) -> bool:
         """Do one round of work and return whether to continue at once. Raises TallyError or a driver error."""
-        is_woken, self._gather_s, self._is_held_elsewhere = self._wake.is_set(), 0.0, False
-        self._wake.clear()
+        is_woken = self._schedule.begin_round()
         try:
             return await self._step(is_woken)
         except Exception:
             # Release the lease, because another shipper may fare better.
             with contextlib.suppress(Exception):
-                await self._release()
+                await self._lease.release()
             raise
 
     async def _step(self, is_woken: bool) -> bool:
@@ -289,51 +288,28 @@ class Shipper:
 
     async def _next_round(self, skipped: frozenset[str], is_woken: bool) -> Round | None:
         """Continue the tenure while there are rows or the shipper lingers. Otherwise claim the lease anew."""
-        group, tenure, run = self._outbox.group, self._tenure, self._checker.run_in_time
-        lingers = self._engine.loop.time() < self._linger_until
-        if tenure is not None and not tenure.must_end and tenure.skipped <= skipped and (tenure.has_work or lingers):
-            # Drop the tenure until the round has succeeded. If the round fails, the current fencing token is unknown.
-            self._tenure = None
-            if await run(lambda dialect: tenure.advance(dialect, skipped, self._holding, is_woken)):
-                self._tenure = tenure
+        lease = self._lease
+        lingers = self._linger_s > 0 and self._engine.loop.time() < self._schedule.linger_until
+        if lease.may_advance(skipped) and (lease.has_work or lingers):
+            found = await lease.advance(skipped, self._holding, is_woken)
+            if found is not None:
                 if not is_woken:
-                    self._poll_s = LINGER_POLL_S if tenure.round.rows else min(LINGER_POLL_S_MAX, 1.1 * self._poll_s)
-                return tenure.round
-        await self._release()
-        publishes = self._support.is_known
-        found = await run(lambda dialect: leases.claim(dialect, group, self._owner, skipped, self._holding, publishes))
-        is_idle = found is None and not self._is_primary
-        self._idle_s = min(IDLE_S_MAX, max(PAUSE_S, 2 * self._idle_s)) if is_idle else 0.0
-        self._is_held_elsewhere = found is leases.HELD_ELSEWHERE
-        if found is not None and found.source:
-            self._tenure = Tenure(self._engine, found, skipped)
-        if found is not None and (found.rows or found.unfenced - skipped):
-            self._renewing = asyncio.create_task(self._renew())
-        else:
-            await self._release()
+                    self._schedule.note_poll(has_rows=bool(found.rows))
+                return found
+        await lease.release()
+        found = await lease.claim(skipped, self._holding)
+        self._schedule.note_claim(is_idle=found is None and not self._is_primary)
+        if lease.state is LeaseState.UNLOCKING:
+            await lease.release()
         return found
-
-    async def _renew(self) -> None:
-        """Keep the lease while rows are shipped. Otherwise slow shippers would supersede each other forever."""
-        while True:
-            await asyncio.sleep(leases.LEASE_MS / 3_000)
-            # If the lease is lost, the next round finds that out.
-            with contextlib.suppress(Exception):
-                await self._checker.run_in_time(lambda dialect: leases.renew(dialect, self._outbox.group, self._owner))
-
-    async def _release(self) -> None:
-        """End the tenure, if there is one."""
-        if self._renewing is not None:
-            self._renewing.cancel()
-        tenure, self._tenure, self._renewing = self._tenure, None, None
-        if tenure is not None:
-            await self._checker.run_in_time(tenure.release)
 
     async def _ship(
         self, found: Round, routes: Mapping[str, Sequence[int]], held_back: frozenset[str], cpu_s: float
     ) -> bool:
         """Ship a round's rows, or learn what the next round needs to ship them. Return whether to continue at once."""
-        chosen, tenure, loop = found.rows[: self._rows_max], self._tenure, self._engine.loop
+        chosen = found.rows[: self._rows_max]
+        tenure = self._lease.tenure
+        loop = self._engine.loop
         if not await self._is_ready(chosen, routes):
             return True
         if tenure is None:
@@ -347,13 +323,13 @@ class Shipper:
         self._failed = False
         self._outbox.mark_available(held_back)
         self._rows_max = min(reading.ROWS_MAX, 2 * self._rows_max)
-        self._linger_until = loop.time() + self._linger_s
+        self._schedule.linger_until = loop.time() + self._linger_s
         has_more = len(chosen) < len(found.rows) or reading.is_backlog([row.outgoing for row in chosen])
         if has_more or held_back or not self._linger_s:
             return True
-        self._gather_s = self._pacing.pause_s(loop.time(), len(chosen), time.process_time() - cpu_s)
+        self._schedule.note_shipment(loop.time(), len(chosen), time.process_time() - cpu_s)
         if tenure is None:
-            self._wake.set()
+            self._schedule.wake_up.set()
         return False
 
     async def _is_ready(self, chosen: Sequence[Row], routes: Collection[str]) -> bool:
@@ -366,7 +342,10 @@ class Shipper:
             await refresh_order(self._engine, passing, STORE_S)
             if any(may_hold_keys(self._engine, each) for each in passing):
                 return False
-        return not (self._tenure is None and await self._support.ask(STORE_S / 3)) and not missing
+        if self._lease.state is LeaseState.SHIPPING_HALVES and await self._lease.support.ask(STORE_S / 3):
+            # The next claim begins a tenure, which publishes these rows.
+            return False
+        return not missing
 
     async def _find_route(self, topic: str) -> None:
         try:
@@ -377,9 +356,9 @@ class Shipper:
             await self._set_topic_aside(topic, error)
 
     async def _fence(self, topic: str) -> None:
-        assert self._tenure is not None
+        assert self._lease.tenure is not None
         try:
-            await self._tenure.fence(topic, STORE_S)
+            await self._lease.tenure.fence(topic, STORE_S)
         except Refused as error:
             if not error.retry_after_s and error.name != PERMISSION_DENIED:
                 raise
@@ -391,7 +370,7 @@ class Shipper:
         """Skip a topic for `skip_s`, so that the rows of other topics can go first."""
         log.log(self._level_of(error.name), "Messages of topic %s wait in the outbox: %s", topic, error)
         self._skipped_until[topic] = self._engine.loop.time() + skip_s
-        self._engine.loop.call_later(skip_s, self._wake.set)
+        self._engine.loop.call_later(skip_s, self._schedule.wake_up.set)
 
     def _log_database_error(self, error: Exception, has_failed_before: bool) -> None:
         """Log a failed round. A fallback's outbox is usually empty, so its first failure is logged at INFO."""
@@ -409,15 +388,16 @@ class Shipper:
     async def _on_failure(self, failed: Sequence[Row], error: TallyError) -> None:
         """Halve the size of shipments, and set a row aside once it is rejected alone. Raise if no row is at fault."""
         topic = failed[0].outgoing.topic
-        if isinstance(error, Refused) and (error.topic or (self._tenure and error.retry_after_s)):
+        is_publishing = self._lease.state is LeaseState.PUBLISHING
+        if isinstance(error, Refused) and (error.topic or (is_publishing and error.retry_after_s)):
             # The topic is paused, throttled or shed. A shipment of half messages waits in the client for such a topic,
             # so it is tried less often.
-            self._skip(error.topic or topic, error, max(RETRY_S if self._tenure else SKIP_S, error.retry_after_s))
+            self._skip(error.topic or topic, error, max(RETRY_S if is_publishing else SKIP_S, error.retry_after_s))
             return
         if error.name in SUPERSEDED:
             return
-        if self._tenure is not None and error.name in UNSUPPORTED:
-            self._support.deny()
+        if is_publishing and error.name in UNSUPPORTED:
+            self._lease.support.deny()
             raise error
         if isinstance(error, UnknownTopic) or error.name in RETRIED:
             for row in failed:

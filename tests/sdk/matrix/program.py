@@ -14,7 +14,7 @@ import traceback
 from functools import partial
 
 from tallymq import AsyncTally, ConfigurationError, Retry, Tally
-from tallymq._outbox import shipper
+from tallymq._outbox import schedule
 from tallymq.memory import Broker, SimulatedCrash
 from tests.sdk.matrix.setups import SETUPS, done
 from tests.support.waiting import wait_for
@@ -200,7 +200,7 @@ async def observe(setup, url):
 
 def main():
     sys.modules.update(dict.fromkeys(sys.argv[1:]))
-    shipper.PAUSE_S = 0.01
+    schedule.PAUSE_S = 0.01
     for line in sys.stdin:
         name, url = json.loads(line)
         faulthandler.dump_traceback_later(DEADLINE_S, exit=True)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tallymq._outbox import shipper
+from tallymq._outbox import schedule
 from tallymq._outbox.halves import HalfShipper
 from tallymq._outbox.shipping import Support
 from tallymq._produce.engine import Engine
@@ -63,4 +63,4 @@ def dies(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], threading.
 @pytest.fixture
 def quick_retries(monkeypatch):
     """Make the shipper try again almost at once."""
-    monkeypatch.setattr(shipper, "PAUSE_S", 0.05)
+    monkeypatch.setattr(schedule, "PAUSE_S", 0.05)

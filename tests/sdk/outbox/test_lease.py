@@ -9,7 +9,7 @@ import pytest
 from tallymq import Tally
 from tallymq._base.records import outgoing
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._outbox import leases, shipper
+from tallymq._outbox import leases, schedule
 from tallymq._outbox import rows as outbox
 from tallymq._produce.engine import Engine
 from tests.support.sdk import adapters
@@ -49,7 +49,7 @@ def test_relays_whose_shipments_outlast_the_lease_do_not_supersede_each_other_fo
         await store(*arguments)
 
     monkeypatch.setattr(leases, "LEASE_MS", 400)
-    monkeypatch.setattr(shipper, "LINGER_S", 0.01)
+    monkeypatch.setattr(schedule, "LINGER_S", 0.01)
     monkeypatch.setattr(Engine, "ship", slow)
     with outbox_client(memory_broker, path) as first, outbox_client(memory_broker, path) as second:
         first.start()

@@ -10,7 +10,7 @@ from django.test.utils import override_settings
 
 from tallymq import ConfigurationError, DeliveryPath, Tally
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._outbox import halves, leases, shipper
+from tallymq._outbox import halves, leases, schedule, shipper
 from tallymq._outbox import rows as outbox
 from tests.support.sdk import adapters
 from tests.support.sdk.adapter_clients import Running
@@ -88,15 +88,15 @@ def test_a_key_keeps_its_order_across_clients_of_both_modes(cluster, path, monke
     """No client polls by itself here, so every row is found through a wake-up or by a lingering relay."""
     # On any other topic, the next client's row may pass a half message whose decision is still on its way.
     topic = cluster.create_topic("both-modes", order="key").name
-    monkeypatch.setattr(shipper, "PAUSE_S", FOR_EVER_S * 10)
-    monkeypatch.setattr(shipper, "LINGER_S", 0.02)
+    monkeypatch.setattr(schedule, "PAUSE_S", FOR_EVER_S * 10)
+    monkeypatch.setattr(schedule, "LINGER_S", 0.02)
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(outbox_client(cluster, path)) for _ in range(2)]
         seen = stack.enter_context(Seen(cluster, topic))
         for number in range(40):
             spend(clients[number % 2], path, topic, ["k", number], "k")
             seen.wait(number + 1 if number % 5 == 4 else 0)
-        monkeypatch.setattr(shipper, "PAUSE_S", 0.05)
+        monkeypatch.setattr(schedule, "PAUSE_S", 0.05)
         clients.append(stack.enter_context(outbox_client(cluster, path, mode="half", fallback="outbox")))
         for number in range(40, 70):
             spend(clients[number % 3], path, topic, ["k", number], "k")
@@ -191,7 +191,7 @@ def test_wrong_settings_are_rejected(options, error):
 
 @pytest.mark.long
 def test_commits_do_not_hurry_the_shipper_during_a_lasting_database_error(memory_broker, path, monkeypatch, caplog):
-    monkeypatch.setattr(shipper, "PAUSE_S", FOR_EVER_S)
+    monkeypatch.setattr(schedule, "PAUSE_S", FOR_EVER_S)
     caplog.set_level("INFO", "tallymq")
 
     def attempts_after_a_commit():

@@ -15,7 +15,7 @@ from tallymq._base.records import outgoing
 from tallymq._db import steps
 from tallymq._db.drivers.aiosqlite import AiosqliteAdapter
 from tallymq._outbox import rows as outbox
-from tallymq._outbox import shipper
+from tallymq._outbox import schedule
 from tallymq._outbox.fallback import Deferred
 from tallymq._outbox.shipper import Shipper
 from tallymq.memory import Broker
@@ -188,10 +188,10 @@ async def test_polling_backs_off_while_the_outbox_is_empty(bank: Bank, waits: bo
             assert relay._task is not None
             relay._task.cancel()
             await asyncio.wait([relay._task])
-            relay._idle_s, pauses = 0.0, []
+            relay._schedule._idle_s, pauses = 0.0, []
             for _ in range(7):
                 assert not await relay.step()
-                pauses.append(relay._idle_s)
+                pauses.append(relay._schedule._idle_s)
     # Without an extra pause, the relay waits PAUSE_S.
     assert pauses == ([0] * 7 if waits else [1, 2, 4, 8, 16, 30, 30])
 
@@ -203,7 +203,7 @@ async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
 ) -> None:
     """This also holds if the reply to COMMIT is lost."""
     for name in ("PAUSE_S", "IDLE_S_MAX"):
-        monkeypatch.setattr(shipper, name, 100 * WAIT_S)
+        monkeypatch.setattr(schedule, name, 100 * WAIT_S)
 
     commit = AiosqliteAdapter.commit
 
@@ -222,7 +222,7 @@ async def test_a_clients_own_rows_are_shipped_despite_the_polling_backoff(
         async with AsyncTally(place.url, **options) as tally:
             relay = runtime_of(tally)._shipper
             assert relay is not None
-            await until(lambda: relay._idle_s, "a look")
+            await until(lambda: relay._schedule._idle_s, "a look")
             monkeypatch.setattr(outbox, "is_waiting", is_waiting)
             if not answered:
                 monkeypatch.setattr(AiosqliteAdapter, "commit", commit_unanswered)

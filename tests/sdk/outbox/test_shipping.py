@@ -8,7 +8,7 @@ import pytest
 
 from tallymq import OutcomeUnknown, Tally
 from tallymq._base.records import outgoing
-from tallymq._outbox import leases, rows, shipper
+from tallymq._outbox import leases, rows, schedule
 from tallymq._outbox.pacing import PAUSE_S_MAX, Pacing
 from tallymq._outbox.shipping import Tenure
 from tallymq._produce.engine import Engine
@@ -215,7 +215,7 @@ def test_a_relay_that_meets_an_older_gateway_goes_on_with_half_messages(memory_b
 
 
 def test_only_the_row_at_fault_is_set_aside(cluster, topic, path, monkeypatch):
-    monkeypatch.setattr(shipper, "LINGER_S", 0.0)
+    monkeypatch.setattr(schedule, "LINGER_S", 0.0)
     cluster.create_topic(ordered := f"{topic}-key", order="key")
     put(path, "bank", *((ordered, ["k", number], "" if number == 5 else "k") for number in range(9)))
     with outbox_client(cluster, path) as tally, Seen(cluster, ordered) as seen:

@@ -15,7 +15,7 @@ import pytest
 from tallymq import AsyncTally, Health, Step, Tally
 from tallymq._base import failure_streak
 from tallymq._consume.handlers import ABANDONED_THREADS_MAX
-from tallymq._outbox import shipper
+from tallymq._outbox import schedule
 from tallymq._pruning import upkeep
 from tallymq._runtime.health import health_server
 from tallymq._transactions import markers
@@ -107,7 +107,7 @@ def test_a_background_loop_that_keeps_failing_is_named_but_leaves_the_client_rea
     memory_broker, path, monkeypatch, work, options
 ):
     monkeypatch.setattr(failure_streak, "FAILING_S", 0.01)
-    monkeypatch.setattr(shipper, "PAUSE_S", 0.02)
+    monkeypatch.setattr(schedule, "PAUSE_S", 0.02)
     monkeypatch.setattr(markers, "PAUSE_S", 0.02)
     monkeypatch.setattr(upkeep, "RETRY_S_MAX", 0.02)
     monkeypatch.setattr(replies, "POLL_S_MAX", 0.02)
