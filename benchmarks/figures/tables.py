@@ -15,6 +15,12 @@ from benchmarks.transfers.topics import ONE_TOPIC
 
 Repeat = Mapping[str, Any]
 
+README_MODES = {
+    "half messages": "half messages",
+    "outbox mode": "[outbox mode](docs/guides/modes.md)",
+    "`tallymq relay`": "one INSERT and [`tallymq relay`](docs/guides/relay.md)",
+    "polled table": "a polled outbox table, with no broker",
+}
 CLIENTS = {
     "go-small": "8,192 in one Go client, with 256 B",
     "go-large": "256 in one Go client",
@@ -82,7 +88,14 @@ def modes(lines: Sequence[str], columns: Sequence[str]) -> str:
 
 
 def transfers(lines: Sequence[str]) -> str:
-    return modes(lines, ("mode", "the receiver commits", "transfers/s", "of the table's"))
+    """Return the page's table, and the README's summary of it."""
+    cells = defaultdict(list)
+    for row in read_table(lines):
+        cells[row["mode"]].append(f"{row['transfers/s']}/s ({duration(number(row['then to the handler']))})")
+    head = ["mode", "the receiver commits each message", "it [commits in groups](docs/guides/modes.md#group-commit)"]
+    summary = markdown(head, ([name, *cells[mode]] for mode, name in README_MODES.items()))
+    table = modes(lines, ("mode", "the receiver commits", "transfers/s", "of the table's"))
+    return f"{table}\n\nFor README.md:\n\n{summary}"
 
 
 def paced(lines: Sequence[str]) -> str:
