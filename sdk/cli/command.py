@@ -316,7 +316,15 @@ def global_options(*, hidden: bool) -> list[click.Option]:
     ]
 
 
-class Command(click.Command):
+class _WholeSummary(click.Command):
+    """A command whose summary, the first sentence of its help, is never cut short."""
+
+    def get_short_help_str(self, limit: int = 0) -> str:
+        """Return the summary, whatever the limit. A listing wraps it."""
+        return super().get_short_help_str(sys.maxsize)
+
+
+class Command(_WholeSummary):
     """A command whose help ends with examples and which takes the global options too."""
 
     def __init__(self, *args: Any, examples: Sequence[str] = (), **kwargs: Any) -> None:  # noqa: ANN401 - handed to click
@@ -331,7 +339,7 @@ class Command(click.Command):
         formatter.write_text("Global options (see `tallymq --help`) are accepted here too.")
 
 
-class Group(click.Group):
+class Group(_WholeSummary, click.Group):
     """A group of commands, or the program itself."""
 
     command_class = Command

@@ -57,9 +57,35 @@ from tallymq.exceptions import TallyError
 
 PROGRAM = "tallymq"
 
+NOUNS_BY_TASK = {
+    "Topics and messages": (topic, message, group, dead_letter, transaction, apply),
+    "Your application and its database": (migrate, doctor, worker, relay, sink, saga, inbox, reconcile),
+    "The cluster": (cluster, node, shard, operation, connection, backup, mirror),
+    "Security": (auth, user, acl, tenant, audit, certs),
+    "Other protocols": (webhook, mqtt),
+    "Sizing": (plan, bench),
+    "The command line itself": (context, explain, completion),
+}
+"""In the order of the help and the manual: the everyday ones first."""
+NOUNS = tuple(noun for nouns in NOUNS_BY_TASK.values() for noun in nouns)
 
-root = Group(
+
+class _Program(Group):
+    """The root command, whose help lists the nouns by task, and before the options."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the nouns, and then the global options."""
+        # One width for all sections, so that their summaries line up.
+        width = max(map(len, self.commands))
+        for task, nouns in NOUNS_BY_TASK.items():
+            with formatter.section(task):
+                formatter.write_dl([(f"{noun.name:{width}}", noun.get_short_help_str()) for noun in nouns])
+        click.Command.format_options(self, ctx, formatter)
+
+
+root = _Program(
     name=PROGRAM,
+    commands=NOUNS,
     params=list(global_options(hidden=False)),
     help="Operate TallyMQ: topics, messages, transactions, groups and the cluster.\n\n"
     "Data goes to stdout, everything else to stderr. Exit codes: 0 done, 1 failure, 2 usage, 3 not found, 4 refused, "
@@ -74,13 +100,6 @@ root = Group(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 click.version_option(package_name=PROGRAM, message="%(package)s %(version)s", help="Show the version.")(root)
-NOUNS = (
-    topic, message, transaction, group, cluster, node, shard, operation, context, bench, migrate, certs, explain,
-    completion, worker, dead_letter, tenant, user, acl, auth, audit, plan, backup, mirror, webhook, relay, sink,
-    inbox, reconcile, doctor, saga, connection, mqtt, apply,
-)  # fmt: skip
-for noun in NOUNS:
-    root.add_command(noun)
 cluster.add_command(cluster_init)
 user.add_command(user_quota)
 user.add_command(user_defaults)

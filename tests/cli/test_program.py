@@ -13,7 +13,7 @@ import click
 import pytest
 
 from tallymq._base.formats import duration_text, size_text, time_text
-from tallymq.cli.program import root
+from tallymq.cli.program import NOUNS_BY_TASK, root
 from tallymq.cli.values import servers
 from tallymq.proto import admin_pb2 as admin
 from tallymq.proto.refusals import CLIENT, REFUSALS
@@ -40,6 +40,35 @@ def test_every_command_has_help_with_an_example(bare_cli: Tallymq, words: tuple[
     # A noun's own help lists its verbs, each with its example.
     is_noun = len(words) == 1 and isinstance(root.commands[words[0]], click.Group)
     assert is_noun or " ".join(("tallymq", *words)) in example
+
+
+def listed(text: str, heading: str) -> dict[str, str]:
+    """Return the commands under a heading of a help text, each with its unwrapped summary."""
+    section = text.partition(f"\n{heading}:\n")[2].partition("\n\n")[0]
+    rows = re.findall(r"^  (\S+) +(.*(?:\n   .*)*)", section, re.MULTILINE)
+    return {name: " ".join(re.sub(r"-\n +", "-", summary).split()) for name, summary in rows}
+
+
+def first_sentence(command: click.Command) -> str:
+    return re.split(r"(?<=\.) ", " ".join(str(command.help).split()))[0]
+
+
+def test_the_help_lists_every_noun_under_one_task_with_its_whole_summary(bare_cli: Tallymq) -> None:
+    text = bare_cli("--help").out
+    rows = [row for task in NOUNS_BY_TASK for row in listed(text, task).items()]
+    assert sorted(rows) == sorted((name, first_sentence(noun)) for name, noun in root.commands.items())
+
+
+def test_the_help_begins_with_the_everyday_nouns(bare_cli: Tallymq) -> None:
+    names = re.findall(r":\n  (\S+) ", bare_cli("--help").out)
+    assert names[0] == "topic"
+
+
+def test_a_noun_lists_its_verbs_with_whole_summaries(bare_cli: Tallymq) -> None:
+    for name, noun in root.commands.items():
+        verbs = getattr(noun, "commands", {})
+        summaries = {verb: first_sentence(command) for verb, command in verbs.items()}
+        assert listed(bare_cli(name, "--help").out, "Commands") == summaries
 
 
 def test_the_version_is_that_of_the_package(bare_cli: Tallymq) -> None:
