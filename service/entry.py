@@ -27,7 +27,7 @@ def main() -> int:
             raise
         sys.stderr.write(
             f"tallymqd: {missing} is not installed, a server needs more than a client: "
-            "in a clone of TallyMQ, run pip install '.[server]'\n"
+            "install TallyMQ's wheel with the extra [server], or in a clone run pip install '.[server]'\n"
         )
         return 1
 

@@ -98,6 +98,7 @@ def test_a_server_without_its_engines_says_what_to_install() -> None:
     run = python("-c", code)
     assert (run.returncode, run.stdout, run.stderr.count("\n")) == (1, "", 1), run.stderr
     assert "structlog is not installed" in run.stderr
+    assert "wheel with the extra [server]" in run.stderr
     assert "pip install '.[server]'" in run.stderr
 
 
