@@ -9,16 +9,16 @@ import pytest
 from tests.support.paths import ROOT
 from tests.support.toolchains import run
 
-LEFTOVERS = (
-    "dist/leftover.whl",
-    "build/lib/tallymq/leftover.py",
-    "sdk/leftover.py",
-    "service/fronts/http/console/static/leftover.pem",
-    "clients/node/src/leftover.ts",
-    "clients/node/dist/leftover.js",
-    "clients/java/core/target/classes/leftover.txt",
-    "clients/java/starter/src/main/resources/leftover.txt",
-    "packaging/helm/tallymq/leftover.yaml",
+STRAY_FILES = (
+    "dist/stray_file.whl",
+    "build/lib/tallymq/stray_file.py",
+    "sdk/stray_file.py",
+    "service/fronts/http/console/static/stray_file.pem",
+    "clients/node/src/stray_file.ts",
+    "clients/node/dist/stray_file.js",
+    "clients/java/core/target/classes/stray_file.txt",
+    "clients/java/starter/src/main/resources/stray_file.txt",
+    "packaging/helm/tallymq/stray_file.yaml",
 )
 
 
@@ -33,7 +33,7 @@ def dist(tmp_path_factory):
             shutil.copy(ROOT / name, checkout / name)
     run(checkout, "git", "init")
     run(checkout, "git", "add", "--force", ".")
-    for name in LEFTOVERS:
+    for name in STRAY_FILES:
         (checkout / name).parent.mkdir(parents=True, exist_ok=True)
         (checkout / name).touch()
     this_venv = (f"BIN={Path(sys.executable).parent}", "--assume-old=.venv/installed")

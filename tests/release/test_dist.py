@@ -71,11 +71,11 @@ def test_dist_has_these_files_and_a_checksum_of_each(dist):
     assert set(checked.splitlines()) == {f"{name}: OK" for name in expected}
 
 
-def test_no_leftover_and_no_path_of_the_build_machine_gets_in(dist):
+def test_no_stray_file_and_no_path_of_the_build_machine_gets_in(dist):
     places = [str(place).encode() for place in (dist.parent, ROOT, sys.prefix, Path.home() / ".m2")]
     for path in dist.iterdir():
         for name, content in members(path).items():
-            assert not re.search("leftover|__pycache__|node_modules", name), (path.name, name)
+            assert not re.search("stray_file|__pycache__|node_modules", name), (path.name, name)
             assert [place for place in places if place in content] == [], (path.name, name)
 
 
@@ -103,13 +103,27 @@ def test_the_pages_name_only_files_and_extras_that_exist(dist):
     assert {"server"} <= extras <= set(re.findall(r"^Provides-Extra: (.*)", metadata, re.MULTILINE))
 
 
-def test_a_missing_tool_is_named_at_once(tmp_path):
-    script = tmp_path / "packaging/release/build_dist.py"
+def build_without_sources(root, **variables):
+    script = root / "packaging/release/build_dist.py"
     script.parent.mkdir(parents=True)
     shutil.copy(ROOT / "packaging/release/build_dist.py", script)
-    ran = subprocess.run([sys.executable, script], env={"PATH": os.devnull}, capture_output=True, text=True)
+    shutil.copy(ROOT / "pyproject.toml", root)
+    return subprocess.run([sys.executable, script], env=os.environ | variables, capture_output=True, text=True)
+
+
+def test_a_missing_tool_is_named_at_once(tmp_path):
+    ran = build_without_sources(tmp_path, PATH=os.devnull)
     assert ran.returncode == 1
     assert "make dist needs git, npm, mvn, helm" in ran.stderr
+
+
+def test_a_failed_build_names_its_cause_and_leaves_no_older_files(tmp_path):
+    (tmp_path / "dist").mkdir()
+    (tmp_path / "dist" / WHEEL).touch()
+    ran = build_without_sources(tmp_path, LC_ALL="C")
+    assert ran.returncode == 1
+    assert "not a git repository" in ran.stderr
+    assert not (tmp_path / "dist").exists()
 
 
 @pytest.fixture
