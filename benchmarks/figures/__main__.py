@@ -179,4 +179,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
+    # A benchmark has its own process group, which only this program's clean-up ends.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     sys.exit(main())
