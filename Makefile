@@ -203,18 +203,18 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql packaging")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql newest packaging")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
 	@export TEST_CPU_TIMES='$(CURDIR)/build/cpu-times-soak.txt'; : > "$$TEST_CPU_TIMES"; \
 	trap 'PYTHONPATH=. $(BIN)/python -m tests.support.cpu_times "$$TEST_CPU_TIMES"' EXIT; \
-	$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql packaging))
+	$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql newest packaging))
 endif
 
 soak-tests: .venv/installed
-	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_packaging' --durations 12 \
-		$(IN_PARALLEL)
+	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_newest and not needs_packaging' \
+		--durations 12 $(IN_PARALLEL)
 
 # The quick tests of the SDK, and the guard's slow ones.
 PYTEST314 := build/python314/bin/python $(RUN_PYTEST)
@@ -233,10 +233,41 @@ soak-mutants:
 build/mysql/bin/mysqld:
 	@micromamba create -y -q -p '$(CURDIR)/build/mysql' -c conda-forge mysql-server=8.4
 
+ALSO_ON_MYSQL := tests/sdk/databases/test_commits_by_user_code.py tests/sdk/inbox/test_hidden_rows.py
+
 .PHONY: soak-mysql
 soak-mysql: mysqlclient build/mysql/bin/mysqld
 	@$(PYTEST) -m needs_mysql
-	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb tests/sdk/databases/test_commits_by_user_code.py tests/sdk/inbox/test_hidden_rows.py
+	@TEST_ON_MYSQL=1 $(PYTEST) -m needs_mariadb $(ALSO_ON_MYSQL)
+
+# Installs the releases of tests/newest/versions.toml, and runs a command on them.
+ON_NEWEST = $(IN_MEMORY) PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.newest
+
+.PHONY: soak-newest newest-marked newest-libraries newest-python
+soak-newest: .venv/installed ## The libraries on the newest runtimes, databases and frameworks (ARGS="path -k name" selects)
+ifdef ARGS
+	@$(ON_NEWEST) $(PYTEST) $(ARGS)
+else
+	@$(call run_parts,newest,marked libraries python)
+endif
+
+newest-marked: .venv/installed
+	@$(ON_NEWEST) $(PYTEST) -m needs_newest
+
+# The tests of the ORMs and frameworks in Go, Java and Node.js.
+newest-libraries: .venv/installed
+	@$(ON_NEWEST) $(PYTEST) -k 'not MariaDb' \
+		$(addprefix tests/clients/go/test_library.py::,test_on_three_nodes_and_each_database test_on_mysql) \
+		tests/clients/java/test_library.py::test_the_situations_and_the_starter \
+		$(addprefix tests/clients/node/test_package.py::,test_the_adapters_and_the_client test_a_slow_suite)
+
+# The tests of Python's drivers and frameworks use the client in their own process, so pytest runs on that Python too.
+PYTEST_NEWEST = $(ON_NEWEST) build/python3-newest/bin/python $(RUN_PYTEST)
+newest-python: .venv/installed
+	@$(PYTEST_NEWEST) -m 'not soak' $(IN_PARALLEL) tests/sdk/databases tests/sdk/celery \
+		tests/sdk/catalogue/test_catalogue.py::test_current
+	@$(PYTEST_NEWEST) tests/examples/test_web_applications.py
+	@TEST_ON_MYSQL=1 $(PYTEST_NEWEST) -m needs_mariadb $(ALSO_ON_MYSQL)
 
 build/kubernetes/bin/kube-apiserver:
 	@micromamba create -y -q -p '$(CURDIR)/build/kubernetes' -c conda-forge kubernetes-client kubernetes-server etcd

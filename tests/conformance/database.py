@@ -4,14 +4,14 @@ import struct
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
 import psycopg
 import pymysql
 
 from tallymq.databases import schema
-from tests.support.servers import MariaDb, Postgres, Server
+from tests.support.servers import MariaDb, MySql, Postgres, Server
 
 APPLICATION_TABLES = (
     "CREATE TABLE effect (place SERIAL PRIMARY KEY, label VARCHAR(100) NOT NULL)",
@@ -35,7 +35,7 @@ class Dialect:
     lock_waits: str
     idle_writers: str
     """Finds the ids of the sessions that have written in their transaction, and wait for their client."""
-    insert_fence_unless_locked: str
+    insert_fence_unless_locked: tuple[str, ...]
     shutdown_reply: bytes
     """The error that a server sends when it shuts down, in its wire format."""
 
@@ -50,7 +50,7 @@ POSTGRESQL = Dialect(
     lock_waits="SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'",
     idle_writers="SELECT pid FROM pg_stat_activity WHERE datname = current_database()"
     " AND state = 'idle in transaction' AND backend_xid IS NOT NULL",
-    insert_fence_unless_locked="SET LOCAL lock_timeout = 50; INSERT INTO tallymq_txn VALUES ('{}', 2, {})",
+    insert_fence_unless_locked=("SET LOCAL lock_timeout = 50; INSERT INTO tallymq_txn VALUES ('{}', 2, {})",),
     shutdown_reply=b"E" + struct.pack(">I", 4 + len(POSTGRES_SHUTDOWN)) + POSTGRES_SHUTDOWN,
 )
 MARIADB = Dialect(
@@ -64,11 +64,19 @@ MARIADB = Dialect(
     " ON id = trx_mysql_thread_id WHERE db = DATABASE() AND trx_state = 'LOCK WAIT'",
     idle_writers="SELECT id FROM information_schema.innodb_trx JOIN information_schema.processlist"
     " ON id = trx_mysql_thread_id WHERE db = DATABASE() AND command = 'Sleep' AND trx_rows_modified > 0",
-    insert_fence_unless_locked="SET STATEMENT innodb_lock_wait_timeout = 0 FOR"
-    " INSERT INTO tallymq_txn VALUES ('{}', 2, {})",
+    insert_fence_unless_locked=(
+        "SET STATEMENT innodb_lock_wait_timeout = 0 FOR INSERT INTO tallymq_txn VALUES ('{}', 2, {})",
+    ),
     shutdown_reply=bytes([len(MYSQL_SHUTDOWN), 0, 0, 1]) + MYSQL_SHUTDOWN,
 )
-DIALECTS = {"postgresql": POSTGRESQL, "mariadb": MARIADB}
+MYSQL = replace(
+    MARIADB,
+    server=MySql,
+    mark="needs_mysql",
+    # MySQL cannot set this for one statement, and waits for at least a second.
+    insert_fence_unless_locked=("SET innodb_lock_wait_timeout = 1", "INSERT INTO tallymq_txn VALUES ('{}', 2, {})"),
+)
+DIALECTS = {"postgresql": POSTGRESQL, "mariadb": MARIADB, "mysql": MYSQL}
 
 
 class Database:
@@ -114,7 +122,8 @@ class Database:
     def fence(self, transaction_id: str) -> bool:
         """Insert a fence row, as a check does. Return False if another row with that id came first."""
         try:
-            self.run(self.dialect.insert_fence_unless_locked.format(transaction_id, int(time.time() * 1_000)))
+            for statement in self.dialect.insert_fence_unless_locked:
+                self.run(statement.format(transaction_id, int(time.time() * 1_000)))
         except (psycopg.IntegrityError, psycopg.OperationalError, pymysql.IntegrityError, pymysql.OperationalError):
             return False
         return True

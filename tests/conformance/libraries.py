@@ -1,14 +1,13 @@
 """The conformance programs of our four libraries, each on its usual stack."""
 
-import sys
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-from tests.support import java, nodejs, toolchains
+from tests.support import java, newest, nodejs, toolchains
 
-PYTHON = [sys.executable, "-P", str(Path(__file__).with_name("python_program.py"))]
+PYTHON = [newest.CLIENT_PYTHON, "-P", str(Path(__file__).with_name("python_program.py"))]
 LIBRARIES = [
     "Python",
     pytest.param("Go", marks=pytest.mark.needs_go),

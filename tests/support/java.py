@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+from tests.support import newest
 from tests.support.programs import program_path
 from tests.support.servers import MySql, Postgres, Server
 from tests.support.toolchains import EXAMPLES, GO_LIBRARY, QUICK_JVM, ROOT, class_path, exclusive, run
@@ -10,7 +11,7 @@ from tests.support.toolchains import EXAMPLES, GO_LIBRARY, QUICK_JVM, ROOT, clas
 LIBRARY = ROOT / "clients/java"
 PROGRAMS = ROOT / "tests/clients/java/programs"
 BOOT_3 = "3.5.16"
-BOOT_4 = "4.2.0"
+BOOT_4 = newest.PINS["maven"]["boot"] if newest.IS_ON else "4.2.0"
 _INSTALLED = LIBRARY / "target/done"
 
 
@@ -35,7 +36,9 @@ def programs_path(boot: str) -> str:
     """Return the class path of the test programs."""
     install_library()
     target = PROGRAMS / "target" / boot
-    _build(PROGRAMS, target / "done", [_INSTALLED], f"-Dboot.version={boot}", "compile")
+    versions = newest.PINS["maven"] if newest.IS_ON and boot == BOOT_4 else {"boot": boot}
+    options = [f"-D{name}.version={version}" for name, version in versions.items()]
+    _build(PROGRAMS, target / "done", [_INSTALLED, newest.PINS_FILE], *options, "compile")
     return f"{target}/classes:{target}/dependency/*"
 
 

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
+from tests.support import newest
 from tests.support.paths import AGENTS_FOLDER, OLDEST_DRIVERS, PYTHON314, ROOT
 from tests.support.real_root import root_is_missing
 from tests.support.releases import RELEASES
@@ -41,6 +42,11 @@ def missing_postgres() -> str | None:
     """Check for PostgreSQL, which Debian installs in a versioned folder."""
     found = any(Path("/usr/lib/postgresql").glob("*/bin/initdb")) or find_program("initdb")
     return None if found else "needs PostgreSQL"
+
+
+def missing_mysql() -> str | None:
+    """Check for the MySQL of either part of the soak."""
+    return None if newest.IS_ON or (ROOT / "build/mysql/bin/mysqld").exists() else "needs `make soak PARTS=mysql`"
 
 
 def missing_go() -> str | None:
@@ -84,8 +90,8 @@ def missing_release() -> str | None:
 NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_postgres": missing_postgres,
     "needs_mariadb": lambda: missing_program("mariadbd"),
-    "needs_mysql": lambda: None if (ROOT / "build/mysql/bin/mysqld").exists() else "needs `make soak PARTS=mysql`",
-    "needs_newest": lambda: None if os.environ.get("TEST_ON_NEWEST") else "needs `make soak PARTS=newest`",
+    "needs_mysql": missing_mysql,
+    "needs_newest": lambda: None if newest.IS_ON else "needs `make soak PARTS=newest`",
     "needs_eatmydata": lambda: missing_program("eatmydata"),
     "needs_buf": lambda: missing_program("buf") or missing_program("protoc"),
     "needs_go": missing_go,

@@ -4,7 +4,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import tempfile
 import urllib.error
 import urllib.request
@@ -17,7 +16,7 @@ import psutil
 
 from tallymq.cli.authority import Authority
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
-from tests.support import forks
+from tests.support import forks, newest
 from tests.support.ports import free_port
 from tests.support.secure import Certificates, channel
 from tests.support.waiting import suspend, wait_for
@@ -100,7 +99,7 @@ class Node:
                 copy = 0 if self.name.endswith("-1") else 1
                 self.process = forks.start(forks.SERVER, arguments, (stdin, log, log), environment, copy=copy)
             else:
-                command = [*self.wrapper, sys.executable, *arguments]
+                command = [*self.wrapper, newest.SERVER_PYTHON, *arguments]
                 self.process = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, env=environment)
 
     def _can_fork(self) -> bool:

@@ -13,6 +13,8 @@ from pathlib import Path
 import psycopg
 import pymysql
 
+from tests.support import newest
+from tests.support.paths import ROOT
 from tests.support.ports import free_port
 from tests.support.waiting import wait_for
 
@@ -162,6 +164,8 @@ class Postgres(Server):
 
     def program(self, name: str) -> str:
         """The newest PostgreSQL that Debian installed, or the one in the path."""
+        if newest.IS_ON:
+            return str(newest.prefix("postgresql") / "bin" / name)
         found = sorted(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))
         return str(found[-1]) if found else name
 
@@ -247,9 +251,9 @@ class MariaDb(Server):
 
 
 class MySql(MariaDb):
-    """The MySQL that `make soak PARTS=mysql` installs."""
+    """The MySQL that `make soak PARTS=mysql` installs, or the newest."""
 
-    PROGRAM = Path(__file__).resolve().parents[2] / "build" / "mysql" / "bin" / "mysqld"
+    PROGRAM = (newest.prefix("mysql-server") if newest.IS_ON else ROOT / "build/mysql") / "bin/mysqld"
 
     def __init__(self, *options):
         super().__init__(*options)

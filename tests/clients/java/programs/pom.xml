@@ -11,6 +11,8 @@
 
   <properties>
     <boot.version>4.2.0</boot.version>
+    <mybatis.version>3.5.19</mybatis.version>
+    <mybatis-spring.version>3.0.5</mybatis-spring.version>
   </properties>
 
   <dependencyManagement>
@@ -58,12 +60,12 @@
     <dependency>
       <groupId>org.mybatis</groupId>
       <artifactId>mybatis</artifactId>
-      <version>3.5.19</version>
+      <version>${mybatis.version}</version>
     </dependency>
     <dependency>
       <groupId>org.mybatis</groupId>
       <artifactId>mybatis-spring</artifactId>
-      <version>3.0.5</version>
+      <version>${mybatis-spring.version}</version>
     </dependency>
     <dependency>
       <groupId>org.postgresql</groupId>
