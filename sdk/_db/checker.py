@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from tallymq._base import flows, tracing
 from tallymq._base.failure_streak import FailureStreak
 from tallymq._base.threads import DaemonThreads
-from tallymq._db import errors, steps
+from tallymq._db import errors, txn_table
 from tallymq._db.adapter import Adapter, adapter_of, drive, execute
 from tallymq._db.sources import Source
 from tallymq._db.steps import Rows, Statement
@@ -116,7 +116,7 @@ class Checker:
         for start in range(0, len(ids), schema.IDS_MAX):
             chunk = ids[start : start + schema.IDS_MAX]
             try:
-                known.update(await self.run(partial(steps.durably_committed, ids=chunk)))
+                known.update(await self.run(partial(txn_table.durably_committed, ids=chunk)))
             except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
                 log.warning("The marker table cannot be read or written: %s: %s", type(error).__name__, error)
                 self.streak.failed(error)
@@ -139,7 +139,7 @@ class Checker:
 
     async def _fence(self, ids: Sequence[str]) -> dict[str, bool] | None:
         try:
-            return await self.run(lambda dialect: steps.fence(dialect, ids))
+            return await self.run(lambda dialect: txn_table.fence(dialect, ids))
         except Exception as error:  # noqa: BLE001 - any driver error means UNKNOWN
             # A lock timeout is normal while the transaction is still running, so it is logged at a lower level.
             level = logging.WARNING if is_refusal(error) else logging.INFO
@@ -157,11 +157,11 @@ class Checker:
 
     async def probe(self) -> None:
         """Read from the marker table. Raises a driver error if that fails."""
-        await self.run(lambda _dialect: steps.probe())
+        await self.run(lambda _dialect: txn_table.probe())
 
     async def probe_all(self) -> None:
         """Try every statement that a check needs. Raises ConfigurationError or a driver error."""
-        await self.run(steps.probe_fence)
+        await self.run(txn_table.probe_fence)
 
     def _hanging(self) -> int:
         """Return the number of abandoned connections that still hang, whether async or on a thread."""

@@ -20,7 +20,8 @@ from tallymq._base.tasks import complete_all
 from tallymq._db import lineage
 from tallymq._db.checker import Checker
 from tallymq._db.identity import Identity, Moved, only_in
-from tallymq._db.steps import Plain, Rows, Statement, committed, replicate_by_fence, write_markers
+from tallymq._db.steps import Plain, Rows, Statement
+from tallymq._db.txn_table import committed, replicate_by_fence, write_markers
 from tallymq._outbox import leases, rows
 from tallymq._outbox.leases import Round
 from tallymq._outbox.rows import Row, begin_watched, chunks

@@ -16,7 +16,7 @@ from functools import partial
 
 from tallymq._base.records import checked_id
 from tallymq._base.tasks import complete_all
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.access import OwnConnection
 from tallymq._db.steps import Rows, Statement
 from tallymq._db.visibility import may_have_rows
@@ -89,7 +89,7 @@ class Leftovers:
     async def markers(self, keep_ms: int) -> AsyncIterator[int]:
         """Delete the markers that no check will need. Raises Skipped if one needs an operator's attention."""
         now_ms = await self._database.run(pruning.clock_ms)
-        recent = self._pages(schema.COMMITTED, now_ms - steps.ASKED_MS, now_ms - LEFT_AFTER_MS)
+        recent = self._pages(schema.COMMITTED, now_ms - txn_table.ASKED_MS, now_ms - LEFT_AFTER_MS)
         old = self._pages(schema.COMMITTED, 0, now_ms - max(keep_ms, FENCE_KEPT_MS))
         obstacle = await self._why_unknown_markers_stay(now_ms)
         problem = ""
@@ -113,7 +113,7 @@ class Leftovers:
         if not await self._sees_all_groups():
             return HIDDEN
         # An old marker proves nothing: a cluster that was restored from the right one's backup may know it too.
-        async for ids in self._pages(schema.COMMITTED, now_ms - steps.ASKED_MS, now_ms + LEFT_AFTER_MS):
+        async for ids in self._pages(schema.COMMITTED, now_ms - txn_table.ASKED_MS, now_ms + LEFT_AFTER_MS):
             if await self._states(ids):
                 return ""
         return UNPROVEN
@@ -142,7 +142,7 @@ class Leftovers:
         return True
 
     async def _pages(self, state: int, since_ms: int, before_ms: int) -> AsyncIterator[list[str]]:
-        select = partial(steps.old_rows, state=state, since_ms=since_ms, before_ms=before_ms)
+        select = partial(txn_table.old_rows, state=state, since_ms=since_ms, before_ms=before_ms)
         after = ""
         while ids := await self._database.run(partial(select, after=after)):
             yield ids
@@ -150,5 +150,5 @@ class Leftovers:
 
     async def _delete(self, state: int, ids: list[str]) -> int:
         if ids and not self._dry_run:
-            await self._database.run(partial(steps.delete_rows, state=state, ids=ids))
+            await self._database.run(partial(txn_table.delete_rows, state=state, ids=ids))
         return len(ids)

@@ -31,7 +31,7 @@ from tallymq._base.clock import monotonic
 from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._base.settings import Settings
-from tallymq._db import lineage, status, steps
+from tallymq._db import lineage, status, steps, txn_table
 from tallymq._db.adapter import Adapter, begin_block, drive, execute
 from tallymq._db.guard import Guard, Policy, guard_of, undone
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
@@ -285,7 +285,7 @@ def _store_in(work: UnitOfWork, database: Identity | None) -> Flow[None]:
         return
     work.delivery_path = DeliveryPath.SERVICE
     if not work.by_status:
-        yield from _insert(work, database, steps.write_markers([handle.id for handle in work.handles]))
+        yield from _insert(work, database, txn_table.write_markers([handle.id for handle in work.handles]))
 
 
 def _insert(work: UnitOfWork, database: Identity | None, inserts: steps.Plain) -> Flow[None]:
@@ -425,7 +425,7 @@ def _has_marker(dialect: str, handles: Sequence[HalfHandle]) -> Generator[steps.
     ids = sorted(handle.id for handle in handles)
     for start in range(0, len(ids), IDS_MAX):
         # Proxies send a locking read to the primary.
-        if (yield from steps.committed(dialect, ids[start : start + IDS_MAX], locking=True)):
+        if (yield from txn_table.committed(dialect, ids[start : start + IDS_MAX], locking=True)):
             return True
     return False
 

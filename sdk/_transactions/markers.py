@@ -18,7 +18,7 @@ from typing import Any
 from tallymq._base.failure_streak import FailureStreak
 from tallymq._base.records import message_id_bytes
 from tallymq._base.tasks import stop_tasks
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.checker import Checker
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
@@ -119,7 +119,7 @@ class MarkerCleaner:
         while self._confirmed:
             chunk = self._confirmed[:BATCH]
             try:
-                await checker.run_in_time(partial(steps.clean_markers, ids=chunk))
+                await checker.run_in_time(partial(txn_table.clean_markers, ids=chunk))
             except Exception as error:  # noqa: BLE001 - any driver error is retried
                 log.info("Markers could not be deleted now: %s: %s", type(error).__name__, error)
                 self.streak.failed(error)
@@ -134,7 +134,7 @@ class MarkerCleaner:
         """Resolve one page of the markers that dead producers have left. The next call continues with the next page."""
         try:
             before_ms = steps.now_ms() - left_after_ms
-            page = await checker.run_in_time(partial(steps.old_markers, after=self._swept, before_ms=before_ms))
+            page = await checker.run_in_time(partial(txn_table.old_markers, after=self._swept, before_ms=before_ms))
             for identity in page:
                 await self._ask(checker, identity)
                 self._swept = identity
@@ -160,7 +160,7 @@ class MarkerCleaner:
         if found.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
             self.confirmed(identity)
         elif found.state == admin_pb2.TRANSACTION_STATE_IN_DOUBT and not self._engine.is_open(identity):
-            if await checker.run_in_time(partial(steps.durably_committed, ids=[identity])):
+            if await checker.run_in_time(partial(txn_table.durably_committed, ids=[identity])):
                 self.commit_soon([handle_of(found, identity)])
         elif found.state == admin_pb2.TRANSACTION_STATE_ROLLED_BACK:
             log.error("Transaction %s is committed in the database but was rolled back in the broker", identity)
@@ -175,7 +175,7 @@ class MarkerCleaner:
     @staticmethod
     async def _sweep_fences(checker: Checker) -> None:
         try:
-            await checker.run_in_time(partial(steps.clean_fences, kept_ms=FENCE_KEPT_MS))
+            await checker.run_in_time(partial(txn_table.clean_fences, kept_ms=FENCE_KEPT_MS))
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.info("Old fence rows could not be deleted now: %s: %s", type(error).__name__, error)
 

@@ -12,7 +12,7 @@ from collections.abc import Container, Generator, Sequence
 from functools import partial
 
 from tallymq._base.clock import monotonic
-from tallymq._db import lineage, steps
+from tallymq._db import lineage, txn_table
 from tallymq._db.checker import Checker
 from tallymq._db.identity import Stamp
 from tallymq._db.steps import Rows, Statement
@@ -85,7 +85,7 @@ def _decidable(
 ) -> Generator[Statement, Rows, Sequence[str]]:
     marked: list[str] = []
     for start in range(0, len(ids), IDS_MAX):
-        marked += yield from steps.committed(dialect, ids[start : start + IDS_MAX])
+        marked += yield from txn_table.committed(dialect, ids[start : start + IDS_MAX])
     try:
         return ids if len(marked) == len(ids) or (yield from lineage.holds(dialect, stamp, prepared_ms)) else marked
     except Exception as error:

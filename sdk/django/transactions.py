@@ -25,7 +25,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._base import tracing
 from tallymq._base.records import Outgoing
-from tallymq._db import status, steps
+from tallymq._db import status, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import guard_of
 from tallymq._db.guard.swallowed import FailedPublish
@@ -174,9 +174,9 @@ class _Written(Stored, Withdrawable):
             return True
         adapter = self._work.adapter
         looks = [
-            steps.committed(adapter.dialect, [identity]),
+            txn_table.committed(adapter.dialect, [identity]),
             # Proxies send a locking read to the primary. It comes second because it writes and may wait.
-            steps.committed(adapter.dialect, [identity], locking=True),
+            txn_table.committed(adapter.dialect, [identity], locking=True),
         ]
         if self._work.xact_header:
             looks = [status.statuses({identity: self._work.xact_header})]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterable
 
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.exposure import exposures
 from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Rows, Statement, text
@@ -66,7 +66,7 @@ def grants(dialect: str) -> Findings:
             found.append(Finding("grants", _level([table]), f"The role lacks {rights} on {table}.", fix))
     if "tallymq_txn" in present and all(each.level != "error" for each in found):
         try:
-            yield from steps.probe_fence(dialect)
+            yield from txn_table.probe_fence(dialect)
         except Exception as error:
             if wrong := misconfiguration(error, "tallymq_txn"):
                 found.append(Finding("grants", "error", wrong.message, wrong.hint))

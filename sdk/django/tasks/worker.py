@@ -20,7 +20,7 @@ from tallymq._consume.handlers import describe_error
 from tallymq._consume.inbox_outage import NotReady
 from tallymq._db import errors
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.steps import replicate_by_fence
+from tallymq._db.txn_table import replicate_by_fence
 from tallymq._inbox.causes import Cause, Held
 from tallymq.django.client import alias, consumer
 from tallymq.django.tasks.attempts import Attempt, running

@@ -9,7 +9,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq._base.records import numbered, outgoing
-from tallymq._db import steps
+from tallymq._db import txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._outbox import rows as outbox
 from tallymq.databases import schema
@@ -169,7 +169,7 @@ def test_node_answers_for_python_and_honours_its_key_locks_and_outbox_ids(bank):
         wait_for("an empty outbox", lambda: not bank.column("SELECT row_id FROM tallymq_outbox"))
     with bank.python() as tally:
         committed, _unmarked = (tally.prepare("transfers", transfer | {"amount": n}, key="hanmeimei") for n in (1, 20))
-        drive(adapter_of(bank.db), bank.db, steps.write_markers([committed.id]))
+        drive(adapter_of(bank.db), bank.db, txn_table.write_markers([committed.id]))
 
     bank.start("check")
     bank.start("receive").wait_to_print("stale delivery")

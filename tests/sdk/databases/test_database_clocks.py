@@ -3,7 +3,7 @@
 import pytest
 
 from tallymq._base.records import outgoing
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.adapter import drive
 from tallymq._db.checker import Checker
 from tallymq._outbox import leases
@@ -18,7 +18,7 @@ DAYS_MS = 8 * 24 * HOUR_MS
 def set_wrong(monkeypatch: pytest.MonkeyPatch, by_ms: int) -> None:
     """Skew the clock of the next client."""
     wrong = steps.now_ms() + by_ms
-    for module in (steps, outbox):
+    for module in (steps, txn_table, outbox):
         monkeypatch.setattr(module, "now_ms", lambda: wrong)
 
 

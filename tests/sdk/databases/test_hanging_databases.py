@@ -12,7 +12,7 @@ import pymysql
 import pytest
 
 from tallymq import Tally
-from tallymq._db import checker, sources, steps
+from tallymq._db import checker, sources, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import by_url
 from tallymq.databases import schema
@@ -122,7 +122,7 @@ def test_a_transaction_of_the_clients_own_does_not_wait_for_a_backup_of_mysql_to
         cursor.execute("FLUSH TABLES WITH READ LOCK")
         own = sources.source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank").open_own()
         with contextlib.closing(own), pytest.raises(pymysql.OperationalError, match="Lock wait timeout"):
-            drive(adapter_of(own), own, steps.fence("mysql", ["0" * 32]))
+            drive(adapter_of(own), own, txn_table.fence("mysql", ["0" * 32]))
 
 
 def test_a_check_does_not_wait_for_a_mysql_that_says_nothing(monkeypatch: pytest.MonkeyPatch) -> None:

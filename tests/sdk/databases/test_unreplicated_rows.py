@@ -6,7 +6,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tallymq._base.records import outgoing
-from tallymq._db import status, steps
+from tallymq._db import status, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.sources import source_of
 from tallymq._inbox.inbox import Inbox
@@ -39,14 +39,14 @@ def test_checks_relays_and_duplicates_wait_for_the_replica_and_leave_no_rows(kin
         pair = kind(stack, is_synchronous=True)
         for sql in statements(dialect := pair.dialect):
             ask(pair, sql)
-        run(steps.write_markers([CHECKED, FENCED, SHIPPED]))
+        run(txn_table.write_markers([CHECKED, FENCED, SHIPPED]))
         assert not is_duplicate()
         run(rows.defer("g", [outgoing("t", b"")]))
         held = run(leases.claim(dialect, "g", "owner", publishes=True))
         readers = [
             is_duplicate,
-            lambda: run(steps.durably_committed(dialect, [CHECKED]))[CHECKED],
-            lambda: run(steps.fence(dialect, [FENCED]))[FENCED],
+            lambda: run(txn_table.durably_committed(dialect, [CHECKED]))[CHECKED],
+            lambda: run(txn_table.fence(dialect, [FENCED]))[FENCED],
             lambda: run(halves.record(dialect, leases.Round("old", "owner", 1), [(1, SHIPPED)])),
             lambda: run(leases.advance(dialect, held, leases.Published())).rows,
         ]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from tallymq import ConfigurationError, DeliveryPath, Message, Tally, Unavailable, UnknownTopic
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.adapter import drive
 from tallymq._db.checker import KEPT_S_MAX, Checker
 from tallymq._db.sources import source_of
@@ -286,14 +286,14 @@ async def test_a_kept_connection_that_died_or_may_have_is_replaced(bank: Bank) -
 
         reader = Checker(source_of(connect), executor, keeps_connection=True)
         for _ in range(3):
-            await reader.run(lambda _dialect: steps.probe())
+            await reader.run(lambda _dialect: txn_table.probe())
         assert len(opened) == 1
         executor.submit(opened[0].close).result(FOR_EVER_S)
-        await reader.run(lambda _dialect: steps.probe())
+        await reader.run(lambda _dialect: txn_table.probe())
         assert len(opened) == 2
         # Simulate a long-idle connection, which may have died silently.
         reader._kept.used_time -= 2 * KEPT_S_MAX
-        await reader.run(lambda _dialect: steps.probe())
+        await reader.run(lambda _dialect: txn_table.probe())
         assert len(opened) == 3
         await reader.close()
 

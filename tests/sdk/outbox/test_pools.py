@@ -23,7 +23,7 @@ from sqlalchemy import QueuePool, create_engine, event
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from tallymq import AsyncTally, DeliveryPath
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.adapter import Adapter, adapter_of
 from tallymq._db.checker import Checker
 from tallymq._db.sources import Source, source_of
@@ -124,10 +124,10 @@ async def test_a_lost_connection_is_replaced_while_the_pool_has_none_left(pool: 
             for _ in range(CONNECTIONS):
                 await held.enter_async_context(pool.connect())
             for _ in range(2):
-                await reader.run(lambda _dialect: steps.probe())
+                await reader.run(lambda _dialect: txn_table.probe())
                 lost = reader._kept.connection
                 await adapter_of(lost).close(lost)
-            await reader.run(lambda _dialect: steps.probe())
+            await reader.run(lambda _dialect: txn_table.probe())
             assert reader._kept.connection is not lost
         await reader.close()
 
@@ -142,7 +142,7 @@ async def test_a_side_connection_never_enters_a_blocking_pool(postgres: Postgres
         ThreadPoolExecutor(1) as executor,
     ):
         reader = Checker(source_of(blocking).unpooled, executor, keeps_connection=True)
-        await reader.run(lambda _dialect: steps.probe())
+        await reader.run(lambda _dialect: txn_table.probe())
         kept = reader._kept.connection
         await reader.close()
         assert kept.closed
@@ -162,11 +162,11 @@ async def test_an_abandoned_query_leaks_no_connection(bank: Bank) -> None:
 
     with ThreadPoolExecutor(1) as executor:
         reader = Checker(source_of(connect), executor, keeps_connection=True)
-        first = asyncio.create_task(reader.run(lambda _dialect: steps.probe()))
+        first = asyncio.create_task(reader.run(lambda _dialect: txn_table.probe()))
         await asyncio.to_thread(first_waits.wait, WAIT_S)
         first.cancel()
         await asyncio.wait({first})
-        second = asyncio.create_task(reader.run(lambda _dialect: steps.probe()))
+        second = asyncio.create_task(reader.run(lambda _dialect: txn_table.probe()))
         asyncio.get_running_loop().call_soon(go_on.set)
         await second
         await reader.close()
@@ -182,18 +182,18 @@ async def test_a_hung_connection_is_replaced_once_abandoned(bank: Bank) -> None:
     def hang(_dialect: str) -> steps.Plain:
         hangs.set()
         moves.wait(WAIT_S)
-        yield from steps.probe()
+        yield from txn_table.probe()
 
     with ThreadPoolExecutor(1) as executor:
         reader = Checker(source_of(f"sqlite:///{path}"), executor, keeps_connection=True)
-        await reader.run(lambda _dialect: steps.probe())
+        await reader.run(lambda _dialect: txn_table.probe())
         hanging = asyncio.create_task(reader.run(hang))
         await asyncio.to_thread(hangs.wait, WAIT_S)
         hanging.cancel()
         await asyncio.wait({hanging})
         try:
             async with asyncio.timeout(WAIT_S):
-                await reader.run(lambda _dialect: steps.probe())
+                await reader.run(lambda _dialect: txn_table.probe())
             assert not moves.is_set()
         finally:
             moves.set()
@@ -213,7 +213,7 @@ async def test_a_connection_beside_an_engine_is_kept_and_has_the_listeners_of_th
     with engine.connect(), ThreadPoolExecutor(1) as executor:
         reader = Checker(source.unpooled, executor, keeps_connection=True)
         for _ in range(2):
-            await reader.run(lambda _dialect: steps.probe())
+            await reader.run(lambda _dialect: txn_table.probe())
         assert len(connected) == 2
         await reader.close()
     engine.dispose()
@@ -226,7 +226,7 @@ async def test_a_connection_beside_an_async_engine_over_any_driver(bank: Bank, m
         with ThreadPoolExecutor(1) as executor:
             reader = Checker(source_of(engine).unpooled, executor, keeps_connection=True)
             for _ in range(2):
-                await reader.run(lambda _dialect: steps.probe())
+                await reader.run(lambda _dialect: txn_table.probe())
             await reader.close()
     await engine.dispose()
 

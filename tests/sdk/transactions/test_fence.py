@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.checker import Checker
 from tallymq._db.sources import source_of
@@ -27,7 +27,7 @@ OTHER = "f" * 32
 
 async def test_a_committed_marker_is_a_commit_and_stays_one(database: Database, checker: Checker) -> None:
     own_adapter, connection = begin(database)
-    drive(own_adapter, connection, steps.write_markers([ID]))
+    drive(own_adapter, connection, txn_table.write_markers([ID]))
     own_adapter.commit(connection)
     assert await checker.outcomes([ID]) == {ID: True}
     assert await checker.outcomes([ID, OTHER]) == {ID: True, OTHER: False}
@@ -38,7 +38,7 @@ async def test_a_fence_that_was_first_stops_the_late_transaction(database: Datab
     assert await checker.outcomes([ID]) == {ID: False}
     own_adapter, connection = begin(database)
     with pytest.raises(Exception, match=r"(?i)unique|duplicate"):
-        drive(own_adapter, connection, steps.write_markers([ID]))
+        drive(own_adapter, connection, txn_table.write_markers([ID]))
     own_adapter.rollback(connection)
     assert await checker.outcomes([ID]) == {ID: False}
     connection.close()
@@ -47,7 +47,7 @@ async def test_a_fence_that_was_first_stops_the_late_transaction(database: Datab
 @pytest.mark.sample(5)
 async def test_while_the_transaction_runs_the_answer_is_not_known(database: Database, checker: Checker) -> None:
     own_adapter, connection = begin(database)
-    drive(own_adapter, connection, steps.write_markers([ID]))
+    drive(own_adapter, connection, txn_table.write_markers([ID]))
     assert await checker.outcomes([ID]) == {}
     if database.waits:
         # The open transaction does not block the answer for another one.
@@ -59,7 +59,7 @@ async def test_while_the_transaction_runs_the_answer_is_not_known(database: Data
 
 async def test_a_rolled_back_transaction_is_a_rollback(database: Database, checker: Checker) -> None:
     own_adapter, connection = begin(database)
-    drive(own_adapter, connection, steps.write_markers([ID]))
+    drive(own_adapter, connection, txn_table.write_markers([ID]))
     own_adapter.rollback(connection)
     assert await checker.outcomes([ID]) == {ID: False}
     connection.close()
@@ -74,7 +74,7 @@ async def test_a_racing_check_and_the_database_never_disagree(database: Database
         def transact(identity: str = identity, start: threading.Barrier = start) -> bool:
             own_adapter, connection = begin_when(start)
             try:
-                drive(own_adapter, connection, steps.write_markers([identity]))
+                drive(own_adapter, connection, txn_table.write_markers([identity]))
                 own_adapter.commit(connection)
             except Exception:  # noqa: BLE001 - each driver has its own
                 own_adapter.rollback(connection)
@@ -99,11 +99,11 @@ async def test_only_markers_of_commits_are_deleted_and_fences_only_when_old(
     database: Database, checker: Checker
 ) -> None:
     own_adapter, connection = begin(database)
-    drive(own_adapter, connection, steps.write_markers([ID]))
+    drive(own_adapter, connection, txn_table.write_markers([ID]))
     own_adapter.commit(connection)
     await checker.outcomes([OTHER])
-    await checker.run(partial(steps.clean_markers, ids=[ID, OTHER]))
-    await checker.run(partial(steps.clean_fences, kept_ms=60_000))
+    await checker.run(partial(txn_table.clean_markers, ids=[ID, OTHER]))
+    await checker.run(partial(txn_table.clean_fences, kept_ms=60_000))
     with connection:
         cursor = connection.cursor()
         cursor.execute("SELECT txn_id, state FROM tallymq_txn")
@@ -114,11 +114,11 @@ async def test_all_old_fences_are_deleted_however_many_and_no_marker(
     database: Database, checker: Checker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     own_adapter, connection = begin(database)
-    drive(own_adapter, connection, steps.write_markers([ID]))
+    drive(own_adapter, connection, txn_table.write_markers([ID]))
     own_adapter.commit(connection)
     await checker.outcomes([f"{number:032x}" for number in range(5)])
     monkeypatch.setattr(schema, "IDS_MAX", 2)
-    await checker.run(partial(steps.clean_fences, kept_ms=-1_000))
+    await checker.run(partial(txn_table.clean_fences, kept_ms=-1_000))
     with connection:
         cursor = connection.cursor()
         cursor.execute("SELECT txn_id, state FROM tallymq_txn")
@@ -141,7 +141,7 @@ async def test_cleaning_up_and_the_users_transactions_do_not_wait_for_one_anothe
         cursor.executemany(insert, [(each, state) for each in old])
         # A slow request that has published: its marker is written and not committed.
         user.begin()
-        drive(adapter_of(user), user, steps.write_markers([OTHER]))
+        drive(adapter_of(user), user, txn_table.write_markers([OTHER]))
         checker = Checker(source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank"), executor)
         cleaner = MarkerCleaner(cast("Engine", None), checker)
         if state == schema.COMMITTED:
@@ -157,7 +157,7 @@ async def test_cleaning_up_and_the_users_transactions_do_not_wait_for_one_anothe
 
         await until(waits_or_is_done, "the cleaner")
         cursor.execute("SET innodb_lock_wait_timeout = 3")
-        drive(adapter_of(other), other, steps.write_markers([ID]))
+        drive(adapter_of(other), other, txn_table.write_markers([ID]))
         await cleaning
         cursor.execute("SELECT txn_id FROM tallymq_txn")
         assert cursor.fetchall() == ((ID,),)
@@ -175,11 +175,11 @@ async def test_an_uncommitted_marker_is_ignored_even_if_the_server_shows_it(mari
         other.cursor() as cursor,
     ):
         user.begin()
-        drive(adapter_of(user), user, steps.write_markers([ID]))
+        drive(adapter_of(user), user, txn_table.write_markers([ID]))
         checker = Checker(source_of(f"mysql://root@127.0.0.1:{mariadb.port}/bank"), executor)
         cursor.execute(f"{isolation} READ UNCOMMITTED")
         try:
-            assert await checker.run(partial(steps.old_markers, after="", before_ms=steps.now_ms() + 60_000)) == []
+            assert await checker.run(partial(txn_table.old_markers, after="", before_ms=steps.now_ms() + 60_000)) == []
             assert await checker.outcomes([ID]) == {}
             user.rollback()
             assert await checker.outcomes([ID]) == {ID: False}

@@ -20,7 +20,7 @@ import pytest
 from tallymq import AsyncTally, Decision, Message, Tally
 from tallymq._base.records import message_id
 from tallymq._db.adapter import adapter_of, drive
-from tallymq._db.steps import fence
+from tallymq._db.txn_table import fence
 from tallymq.databases import schema
 from tallymq.exceptions import ConfigurationError, Refused, SimulatedCrash
 from tallymq.memory import Broker

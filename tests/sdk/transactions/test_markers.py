@@ -13,7 +13,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq._base.tasks import stop_tasks
-from tallymq._db import steps
+from tallymq._db import steps, txn_table
 from tallymq._db.adapter import drive
 from tallymq._db.checker import Checker
 from tallymq._db.drivers.sqlite import SqliteAdapter
@@ -33,7 +33,7 @@ from tests.support.waiting import until, wait_for
 def mark(path: Path, *ids: str) -> None:
     """Insert markers as a committed transaction does."""
     with contextlib.closing(sqlite3.connect(path, timeout=30, isolation_level=None)) as connection:
-        drive(SqliteAdapter(), connection, steps.write_markers(ids))
+        drive(SqliteAdapter(), connection, txn_table.write_markers(ids))
 
 
 def sweep(tally: Tally) -> None:
