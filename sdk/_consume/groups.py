@@ -9,7 +9,8 @@ from collections.abc import Sequence
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._consume.leases import LeaseCalls
 from tallymq._transport.access import ClusterAccess
-from tallymq._transport.channel import ADMIN, MESSAGING, PERMISSION_DENIED, is_unimplemented
+from tallymq._transport.channel import ADMIN, MESSAGING
+from tallymq._transport.errors import PERMISSION_DENIED, is_unimplemented
 from tallymq.exceptions import TallyError, refusal_error
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error

@@ -13,7 +13,8 @@ from tallymq._consume.conflict_log import ConflictLog
 from tallymq._consume.credit import KEY_RECORDS_MAX, RUN_RECORDS_MAX, Credit, Prefetch
 from tallymq._consume.handlers import ConsumerSpec
 from tallymq._transport.access import ClusterAccess
-from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
+from tallymq._transport.channel import MESSAGING, OpenStream
+from tallymq._transport.errors import BROKEN
 from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError, UnknownTopic
 from tallymq.proto import messaging_pb2

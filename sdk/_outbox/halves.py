@@ -30,7 +30,8 @@ from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner, handle_of
-from tallymq._transport.channel import ADMIN, UNAUTHENTICATED
+from tallymq._transport.channel import ADMIN
+from tallymq._transport.errors import UNAUTHENTICATED
 from tallymq.exceptions import (
     AlreadyCommitted,
     AlreadyRolledBack,

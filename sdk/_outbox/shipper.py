@@ -34,7 +34,7 @@ from tallymq._outbox.shipping import SUPERSEDED, UNSUPPORTED
 from tallymq._produce.engine import Engine
 from tallymq._transactions.cross_shard import RETRIED
 from tallymq._transactions.markers import MarkerCleaner
-from tallymq._transport.channel import PERMISSION_DENIED, UNAUTHENTICATED
+from tallymq._transport.errors import PERMISSION_DENIED, UNAUTHENTICATED
 from tallymq.exceptions import (
     Refused,
     TallyError,

@@ -14,15 +14,8 @@ from collections.abc import Callable
 
 from tallymq._base.tasks import stop_tasks
 from tallymq._produce.batcher import Frame
-from tallymq._transport.channel import (
-    BROKEN,
-    MESSAGING,
-    CredentialReplaced,
-    NodeChannel,
-    OpenStream,
-    StreamCut,
-    Unreachable,
-)
+from tallymq._transport.channel import MESSAGING, NodeChannel, OpenStream
+from tallymq._transport.errors import BROKEN, CredentialReplaced, StreamCut, Unreachable
 from tallymq.exceptions import TallyError, Unavailable
 from tallymq.proto import frames_pb2, messaging_pb2
 from tallymq.proto.refusals import Error

@@ -12,7 +12,8 @@ from tallymq._produce import answers
 from tallymq._produce.batcher import RETRY_MARGIN_S, Frame, Hold
 from tallymq._produce.connection import ProduceLink
 from tallymq._transport.attempts import after_unknown_outcome, copy_of
-from tallymq._transport.channel import DENIED, FORWARDING
+from tallymq._transport.channel import FORWARDING
+from tallymq._transport.errors import DENIED
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.watch import STUCK_S
 from tallymq.exceptions import OutcomeUnknown, TallyError, Unavailable, UnknownTopic, error_of_refusal, refusal_error

@@ -11,7 +11,8 @@ from tallymq._base.tasks import end_tasks
 from tallymq._produce.engine import Engine
 from tallymq._transactions.checks import Checks
 from tallymq._transport.attempts import copy_of
-from tallymq._transport.channel import BROKEN, MESSAGING, OpenStream
+from tallymq._transport.channel import MESSAGING, OpenStream
+from tallymq._transport.errors import BROKEN
 from tallymq._transport.nodes import PerNode
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2

@@ -11,7 +11,8 @@ from google.protobuf.message import Message as Protobuf
 from tallymq._base.mailbox import Mailbox
 from tallymq._base.settings import Settings
 from tallymq._transport.attempts import Attempts
-from tallymq._transport.channel import Channels, Reply, is_unimplemented
+from tallymq._transport.channel import Channels, Reply
+from tallymq._transport.errors import is_unimplemented
 from tallymq._transport.leaders import Leaders
 from tallymq._transport.routes import BeforeLookup, Routes
 from tallymq.exceptions import OutcomeUnknown, Refused, TallyError, Unavailable, refusal_error

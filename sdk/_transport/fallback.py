@@ -14,8 +14,9 @@ from itertools import count
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import end_tasks
-from tallymq._transport.channel import ADMIN, Channels, NodeChannel, is_unimplemented
+from tallymq._transport.channel import ADMIN, Channels, NodeChannel
 from tallymq._transport.dial import ADVERTISE_HINT, FORWARD_AFTER_S, without_wildcard
+from tallymq._transport.errors import is_unimplemented
 from tallymq._transport.identity import is_same_process
 from tallymq._transport.watch import RouteWatch
 from tallymq.exceptions import TallyError

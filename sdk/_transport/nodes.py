@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Collection
 
 from tallymq._base.backoff import at_least_s, backoff_s
 from tallymq._base.tasks import stop_tasks
-from tallymq._transport.channel import BROKEN, DENIED, CredentialReplaced, Unreachable
+from tallymq._transport.errors import BROKEN, DENIED, CredentialReplaced, Unreachable
 from tallymq._transport.leaders import Leaders
 from tallymq.exceptions import Refused, TallyError
 from tallymq.proto.refusals import Error

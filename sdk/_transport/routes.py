@@ -11,8 +11,9 @@ from typing import NamedTuple
 from tallymq._base.backoff import backoff_s
 from tallymq._base.settings import Forwarding
 from tallymq._transport.attempts import copy_of
-from tallymq._transport.channel import FORWARDING, PERMISSION_DENIED, UNAUTHENTICATED, Channels
+from tallymq._transport.channel import FORWARDING, Channels
 from tallymq._transport.clock import BrokerClock
+from tallymq._transport.errors import PERMISSION_DENIED, UNAUTHENTICATED
 from tallymq._transport.fallback import Fallback
 from tallymq._transport.routing.path import Mode, Path
 from tallymq._transport.routing.refresh import Refresh, join

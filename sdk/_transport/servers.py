@@ -12,8 +12,9 @@ from collections.abc import Sequence
 from google.protobuf.message import Message as Protobuf
 
 from tallymq._base.settings import Forwarding
-from tallymq._transport.channel import FORWARDING, Channels, NodeChannel, Reply, status_of
+from tallymq._transport.channel import FORWARDING, Channels, NodeChannel, Reply
 from tallymq._transport.dial import ADVERTISE_HINT, CONNECT_TIMEOUT_S, without_wildcard
+from tallymq._transport.errors import status_of
 from tallymq._transport.routes import Routes
 from tallymq.exceptions import Refused, TallyError, Unavailable
 from tallymq.proto import FORWARD_TO_NODE

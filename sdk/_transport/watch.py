@@ -14,7 +14,8 @@ from collections.abc import Awaitable, Callable, Collection
 
 from tallymq._base.backoff import backoff_s
 from tallymq._base.tasks import stop_tasks
-from tallymq._transport.channel import BROKEN, MESSAGING, Channels
+from tallymq._transport.channel import MESSAGING, Channels
+from tallymq._transport.errors import BROKEN
 from tallymq.exceptions import TallyError
 from tallymq.proto import messaging_pb2
 

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 
 from tallymq._transport.attempts import ACTS_AGAIN
-from tallymq._transport.channel import status_of
+from tallymq._transport.errors import status_of
 from tallymq.cli.exits import Exit, exit_of_status
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 from tallymq.proto.refusals import BY_NAME, Error

@@ -6,8 +6,9 @@ import asyncio
 import random
 from collections.abc import Callable, Collection
 
-from tallymq._transport.channel import FORWARDING, MESSAGING, PERMISSION_DENIED, Channels
+from tallymq._transport.channel import FORWARDING, MESSAGING, Channels
 from tallymq._transport.dial import race
+from tallymq._transport.errors import PERMISSION_DENIED
 from tallymq._transport.routing.outage_log import OutageLog
 from tallymq._transport.routing.path import Mode, Path
 from tallymq._transport.routing.tables import LeaderTable

@@ -7,7 +7,7 @@ import pytest
 from tallymq import AsyncTally, Unavailable
 from tallymq._produce import batcher, engine
 from tallymq._transport import leaders, routes
-from tallymq._transport.channel import StreamCut
+from tallymq._transport.errors import StreamCut
 from tallymq.exceptions import refusal_error
 from tests.support.sdk.fake_nodes import PATIENCE_S, Refusing
 from tests.support.waiting import until

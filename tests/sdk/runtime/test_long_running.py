@@ -13,7 +13,8 @@ import pytest
 from tallymq import AsyncTally, Message, Tls
 from tallymq._transport import channel as _channel
 from tallymq._transport import tls as _tls
-from tallymq._transport.channel import ADMIN, BROKEN, MESSAGING, Channels
+from tallymq._transport.channel import ADMIN, MESSAGING, Channels
+from tallymq._transport.errors import BROKEN
 from tallymq._transport.tls import Credentials, ssl_context
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2, messaging_pb2

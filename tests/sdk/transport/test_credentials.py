@@ -10,9 +10,10 @@ import pytest
 from tallymq import AsyncTally, Tally, Tls
 from tallymq._base.credential import FILE_VARIABLE, VARIABLE, credential_source
 from tallymq._transport import bearer as bearer_module
-from tallymq._transport import channel
+from tallymq._transport import http2
 from tallymq._transport.bearer import Bearer
-from tallymq._transport.channel import Channels, Unreachable
+from tallymq._transport.channel import Channels
+from tallymq._transport.errors import Unreachable
 from tallymq.exceptions import ConfigurationError, Unavailable
 from tallymq.proto import messaging_pb2
 from tests.support.sdk.channels import KEY, SECRET
@@ -72,7 +73,7 @@ async def test_without_tls_no_connection_is_made_to_an_advertised_address_beyond
     async def connect_first(*_arguments):
         pytest.fail("the client tried to connect")
 
-    monkeypatch.setattr(channel, "connect_first", connect_first)
+    monkeypatch.setattr(http2, "connect_first", connect_first)
     channels = Channels(None, source=credential_source(KEY))
     with pytest.raises(Unreachable, match="only over TLS or loopback"):
         async with channels.of("192.0.2.1:7070").stream("/Any/Call", messaging_pb2.RouteReply):

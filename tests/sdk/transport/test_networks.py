@@ -17,8 +17,9 @@ from tallymq import AsyncTally, Message, Unavailable
 from tallymq._transport import access, dial
 from tallymq._transport import keepalive as _keepalive
 from tallymq._transport import nodes as _nodes
-from tallymq._transport.channel import BROKEN, MESSAGING, Channels, NodeChannel
+from tallymq._transport.channel import MESSAGING, Channels, NodeChannel
 from tallymq._transport.dial import Resolver, connect_first, split_address
+from tallymq._transport.errors import BROKEN
 from tallymq._transport.keepalive import Keepalive
 from tallymq._transport.routes import Routes
 from tallymq.proto import messaging_pb2
