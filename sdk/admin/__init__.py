@@ -1,8 +1,9 @@
 """`tally.admin`: everything that an operator can do, from code. The command line is built on it.
 
 Each subject is a module with its methods, written once for both clients, and the classes that they return.
+`operations` joins all methods.
 
-- Topics and groups: `operations`, which also joins all methods, with its classes in `results`, and `purges`.
+- Topics and groups: `topics` and `groups`, with their classes in `results`, and `purges`.
 - Messages: `browsing`, `messages` (delayed ones and dead letters), `unfinished`, `traces`, `transactions`, `inboxes`
   and `erasure`.
 - The cluster: `cluster`, `membership`, `connections`, `backups` and `mirrors`.

@@ -20,6 +20,7 @@ from tallymq._transport.servers import Servers
 from tallymq.admin._nodes import PAGE, Nodes, path_of
 from tallymq.exceptions import ClosedError, ConfigurationError
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto.parsing import RATE_MAX
 from tallymq.types import Duration, duration_ms
 
 if TYPE_CHECKING:
@@ -175,3 +176,14 @@ def optional_ms(name: str, value: Duration | None) -> int | None:
 def listed(value: str | Iterable[str]) -> list[str]:
     """Return the items of an argument that takes one string or several."""
     return [value] if isinstance(value, str) else list(value)
+
+
+def set_limits(message: pb.UpdateTopicRequest | pb.GroupOptions, paused: bool | None, max_rate: int | None) -> None:
+    """Validate and set the pause and the rate, if they are given."""
+    if not isinstance(paused, bool | None):
+        raise ConfigurationError(f"paused is True or False, not {paused!r}.")
+    if paused is not None:
+        message.paused = paused
+    if max_rate is not None:
+        check_count("max_rate", max_rate, 0, RATE_MAX)
+        message.max_rate = max_rate

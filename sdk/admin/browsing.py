@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from tallymq._base import times
 from tallymq._base.compression import plain_body
-from tallymq._base.records import checked_id, readable
+from tallymq._base.records import check_name, checked_id, readable
 from tallymq._consume.received import message_of
 from tallymq.admin._calls import Caller, built, check_count, operation
+from tallymq.admin._nodes import PAGE
 from tallymq.admin._reading import read, result
 from tallymq.admin.messages import PAGE_MAX
 from tallymq.admin.transactions import Transaction
+from tallymq.exceptions import ConfigurationError
 from tallymq.proto import admin_pb2 as pb
-from tallymq.types import Message
+from tallymq.types import Message, Time
 
 
 @result
@@ -110,3 +113,43 @@ class BrowsingOperations(Caller):
         return read(
             StoredMessage, reply, **{name: content.get(name) for name in ("key", "tag", "keys", "headers", "body")}
         )
+
+    @operation
+    async def find_messages(
+        self, topic: str, key: str, *, since: Time | None = None, limit: int = 100, timeout_s: float | None = None
+    ) -> list[Message]:
+        """Find messages by a search key or their key. There is no index: the broker reads the topic from `since` on.
+
+        Args:
+            topic: The topic.
+            key: One of the `keys` that a message was published with, or its `key`.
+            since: Look only at messages that became visible from this time on.
+            limit: Stop after this many, 1 to 100,000. The queues are scanned one after another.
+            timeout_s: Overrides the client's timeout, for each part of the scan.
+
+        Returns:
+            The messages, by queue and offset.
+
+        Raises:
+            UnknownTopic: There is no such topic.
+
+        Example:
+            found = tally.admin.find_messages("transfers", "order-17", since="1d ago")
+        """
+        check_name(topic, "Topic")
+        check_count("limit", limit, 1, 100_000)
+        if not key or not isinstance(key, str):
+            raise ConfigurationError(f"key is a string that is not empty, not {key!r}.")
+        since_ms = 0 if since is None else times.time_ms("since", since)
+        found: list[Message] = []
+        described = await self._call(pb.GetTopicRequest(name=topic), pb.GetTopicReply, timeout_s)
+        for queue in range(len(described.topic.queue_shards)):
+            request, end = pb.FindMessagesRequest(topic=topic, queue=queue, key=key, since_time_ms=since_ms), 1 << 63
+            while request.offset < end and len(found) < limit:
+                request.records_max = min(limit - len(found), PAGE)
+                reply = await self._call(request, pb.FindMessagesReply, timeout_s)
+                for each in reply.deliveries:
+                    (record,) = each.records.records
+                    found.append(replace(message_of(each, 0, record), body=plain_body(record)))
+                request.offset, end = reply.next_offset, min(end, reply.end_offset)
+        return found

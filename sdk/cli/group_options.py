@@ -9,7 +9,7 @@ import click
 
 from tallymq._base.formats import duration_text, show_rate
 from tallymq.admin import GroupOptions
-from tallymq.admin.operations import EXPIRES_AFTER_MS_MIN, FOREVER_MS
+from tallymq.admin.groups import EXPIRES_AFTER_MS_MIN, FOREVER_MS
 from tallymq.cli.command import parameters
 from tallymq.cli.printer import Column, Item, item_of, renamed
 from tallymq.cli.values import duration_between, group_rate, valid_text

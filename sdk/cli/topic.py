@@ -14,8 +14,8 @@ from tallymq._base.records import PRIORITY_MAX
 from tallymq._base.topics import RETENTION_BYTES_MAX
 from tallymq._cluster.uneven_load import FIXED_SENDERS
 from tallymq.admin import Queue, Topic
-from tallymq.admin.operations import IGNORED
 from tallymq.admin.results import TOPIC_CLASSES, TopicClass
+from tallymq.admin.topics import IGNORED
 from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delete, pass_run, yes_option
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here, required

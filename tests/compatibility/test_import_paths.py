@@ -37,3 +37,8 @@ def test_released_names_can_still_be_imported(folder, tmp_path):
         if not hasattr(importlib.import_module(module), name)
     ]
     assert missing == []
+
+
+@pytest.mark.parametrize("name", ["EXPIRES_AFTER_MS_MIN", "FOREVER_MS", "IGNORED", "UnknownGroup"])
+def test_the_names_that_moved_out_of_admin_operations_can_still_be_imported(name):
+    assert hasattr(importlib.import_module("tallymq.admin.operations"), name)

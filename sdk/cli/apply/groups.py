@@ -7,7 +7,7 @@ from functools import partial
 
 from tallymq._base.formats import counted
 from tallymq.admin import GroupOptions, GroupStatus
-from tallymq.admin.operations import FOREVER_MS
+from tallymq.admin.groups import FOREVER_MS
 from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run

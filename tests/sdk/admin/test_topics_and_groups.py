@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, Retry, Tally, UnknownTopic, exceptions
-from tallymq.admin import operations
+from tallymq.admin import groups, topics
 from tests.support.waiting import until, wait_for
 
 
@@ -66,7 +66,8 @@ async def test_a_deleted_group_starts_again_from_the_beginning(url, unique_name)
 
 
 def test_lists_are_read_page_by_page(monkeypatch):
-    monkeypatch.setattr(operations, "PAGE", 2)
+    monkeypatch.setattr(topics, "PAGE", 2)
+    monkeypatch.setattr(groups, "PAGE", 2)
     with Tally("memory://") as tally:
         for name in "dcba":
             tally.admin.create_topic(name)
