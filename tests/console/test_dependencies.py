@@ -3,7 +3,8 @@
 from tallymq.proto import admin_pb2 as pb
 from tallymq.service.core.admin.cluster.monitoring import ConsumerFlow, Flows, ProducerFlow
 from tallymq.service.fronts.http.console.activity import Rates
-from tallymq.service.fronts.http.console.dependencies import GROUPS_MAX, Graph, diagrams
+from tallymq.service.fronts.http.console.dependencies import Graph
+from tallymq.service.fronts.http.console.diagrams import GROUPS_MAX, diagrams
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.types import GroupOptions
 from tests.support.cli.answers import no_leader, well

@@ -1,4 +1,4 @@
-"""The graph of the dependency map: what is failing, what lies downstream of it, and where each part is drawn.
+"""The graph of the dependency map: what is failing, and what lies downstream of it. `diagrams` draws it.
 
 A consumer group and a producer group of the same name count as one service, so a failure passes from one to the other.
 """
@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from statistics import fmean
 from typing import Literal, NamedTuple
 
 from tallymq._base.formats import counted, show_rate
@@ -24,10 +23,6 @@ from tallymq.txn.model.types import GroupOptions
 BEHIND_MS_MIN = 60_000
 FAILED_SHARE_MIN = 0.1
 """A group is failing if it fails this share of its deliveries."""
-GROUPS_MAX = 8
-"""Groups drawn on each side of a topic."""
-BOX_HEIGHT, BOX_GAP = 92, 12
-"""In pixels, as in monitoring.css."""
 _TONES = ("bad", "warn", "info")
 
 Kind = Literal["producer", "topic", "consumer"]
@@ -114,7 +109,7 @@ class Graph:
         source.targets[target] = target.sources[source] = rate
 
     def _mark_downstream(self) -> None:
-        waiting = deque((each, each) for each in sorted(self.vertices.values(), key=_rank) if each.spreads)
+        waiting = deque((each, each) for each in sorted(self.vertices.values(), key=rank_of) if each.spreads)
         while waiting:
             vertex, cause = waiting.popleft()
             service = self.vertices.get(("producer", vertex.name)) if vertex.kind == "consumer" else None
@@ -125,7 +120,7 @@ class Graph:
 
     def troubled(self) -> list[Vertex]:
         """Return what is failing or needs attention, worst first."""
-        return sorted((each for each in self.vertices.values() if each.tone in ("bad", "warn")), key=_rank)
+        return sorted((each for each in self.vertices.values() if each.tone in ("bad", "warn")), key=rank_of)
 
     def topics(self, part: str = "") -> list[Vertex]:
         """Return the topics that have `part` in their name or in a group's. Those that need attention come first."""
@@ -186,89 +181,6 @@ class _Reported:
             yield Condition("warn", counted(dead_letters, "dead letter"), spreads=False)
 
 
-def _rank(vertex: Vertex) -> tuple[int, str]:
-    """Rates are left out, so that a refresh does not reorder the map."""
+def rank_of(vertex: Vertex) -> tuple[int, str]:
+    """Return the sort key of a vertex. Rates are left out, so that a refresh does not reorder the map."""
     return vertex.urgency, vertex.name
-
-
-class Edge(NamedTuple):
-    """An arrow between two columns. The heights are in pixels, and `label_x` is in percent."""
-
-    start_y: int
-    end_y: int
-    label_x: int
-    label_y: int
-    rate: float
-    tone: str
-
-
-class Diagram(NamedTuple):
-    """Connected topics with their groups: three columns, each centred, and the edges between them."""
-
-    columns: tuple[list[Vertex], list[Vertex], list[Vertex]]
-    edges: tuple[list[Edge], list[Edge]]
-    height: int
-    omitted: int
-    """Groups beyond `GROUPS_MAX`."""
-
-
-def diagrams(topics: Sequence[Vertex], part: str = "") -> list[Diagram]:
-    """Return a diagram for each set of these topics that share groups. Groups with `part` in their name come first."""
-
-    def rank(group: Vertex) -> tuple[object, ...]:
-        return part.lower() not in group.name.lower(), *_rank(group)
-
-    drawn = {
-        topic: {group for side in (topic.sources, topic.targets) for group in sorted(side, key=rank)[:GROUPS_MAX]}
-        for topic in topics
-    }
-    found, left = [], list(topics)
-    while left:
-        connected = [left.pop(0)]
-        for topic in connected:
-            connected += [each for each in left if drawn[each] & drawn[topic]]
-            left = [each for each in left if each not in connected]
-        found.append(_diagram(connected, set().union(*(drawn[topic] for topic in connected))))
-    return found
-
-
-def _diagram(topics: list[Vertex], groups: set[Vertex]) -> Diagram:
-    def place(group: Vertex) -> tuple[float, str]:
-        """A group goes beside the middle of its topics, which keeps the edges short."""
-        return fmean(
-            at for at, topic in enumerate(topics) if group in topic.sources or group in topic.targets
-        ), group.name
-
-    ordered = sorted(groups, key=place)
-    producers, consumers = ([each for each in ordered if each.kind == kind] for kind in ("producer", "consumer"))
-    pitch, rows = BOX_HEIGHT + BOX_GAP, max(len(producers), len(topics), len(consumers))
-    middles = {
-        vertex: round((at + (rows - len(column)) / 2) * pitch + BOX_HEIGHT / 2)
-        for column in (producers, topics, consumers)
-        for at, vertex in enumerate(column)
-    }
-    omitted = {group for topic in topics for group in (*topic.sources, *topic.targets)} - groups
-    edges = _edges(producers, topics, middles), _edges(topics, consumers, middles)
-    return Diagram((producers, topics, consumers), edges, rows * pitch - BOX_GAP, len(omitted))
-
-
-def _edges(sources: list[Vertex], targets: list[Vertex], middles: Mapping[Vertex, int]) -> list[Edge]:
-    """Spread the ends of a box's edges over its height, and put each rate at the end that has fewer of them."""
-    edges = []
-    for source in sources:
-        outgoing = [each for each in targets if each in source.targets]
-        for target in outgoing:
-            incoming = [each for each in sources if each in target.sources]
-            start_y, end_y = middles[source] + _port(outgoing, target), middles[target] + _port(incoming, source)
-            label = (81, end_y) if len(incoming) <= len(outgoing) else (16, start_y)
-            is_held_up = source.spreads or source.cause is not None
-            tone = (
-                "bad" if any(each.spreads and each.tone == "bad" for each in (source, target)) else "warn" * is_held_up
-            )
-            edges.append(Edge(start_y, end_y, *label, source.targets[target], tone))
-    return edges
-
-
-def _port(others: list[Vertex], other: Vertex) -> int:
-    step = min(22, (BOX_HEIGHT - 20) / len(others))
-    return round((others.index(other) - (len(others) - 1) / 2) * step)

@@ -12,7 +12,8 @@ from tallymq.proto.broker_logic.validation import LIMIT_MAX
 from tallymq.service.core.admin.groups.handlers import GroupAdmin
 from tallymq.service.core.admin.topics.handlers import TopicAdmin
 from tallymq.service.fronts.http.console.activity import get_rates
-from tallymq.service.fronts.http.console.dependencies import Graph, diagrams
+from tallymq.service.fronts.http.console.dependencies import Graph
+from tallymq.service.fronts.http.console.diagrams import diagrams
 from tallymq.service.fronts.http.console.pages import groups, topics
 from tallymq.service.fronts.http.console.survey import survey
 from tallymq.service.fronts.http.console.visit import Action, Done, Field, Page, Prompt, View, Visit, url
