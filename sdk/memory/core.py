@@ -33,6 +33,7 @@ from tallymq.proto.broker_logic.errors import Refused
 from tallymq.proto.broker_logic.model import NodeAddress, Route, ShardLeader
 from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.outcomes import Expired
+from tallymq.txn.model.types import NO_TIMER
 from tallymq.txn.queries import lookup
 
 TIMERS_AT_ONCE = 1_000
@@ -101,7 +102,7 @@ class Core:
 
     def _expire(self) -> bool:
         due_ms = lookup.next_timer_ms(self.state.shard.view)
-        if due_ms == 0 or due_ms > self.state.now_ms:
+        if due_ms == NO_TIMER or due_ms > self.state.now_ms:
             return False
         result = self.state.apply(Expire(TIMERS_AT_ONCE))
         return isinstance(result, Expired) and result.handled > 0

@@ -14,6 +14,7 @@ from tallymq.service.core.cluster import Cluster
 from tallymq.service.core.host import Shard
 from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.outcomes import Expired
+from tallymq.txn.model.types import NO_TIMER
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.apply_cost import expiry_limit
 from tallymq.txn.queries.timers import next_expire_ms
@@ -39,7 +40,7 @@ class ShardTimers:
         due_ms = lookup.next_timer_ms(self._shard.view)
         if 0 < due_ms <= self._shard.clock_ms:
             due_ms = next_expire_ms(self._shard.view, due_ms)
-        if due_ms == 0 or due_ms > self._shard.clock_ms:
+        if due_ms == NO_TIMER or due_ms > self._shard.clock_ms:
             self.alarm.set_due(due_ms)
             return
         limit = expiry_limit(self._shard.view, self._shard.clock_ms, TIMERS_AT_ONCE)

@@ -14,6 +14,7 @@ from structlog.typing import FilteringBoundLogger
 
 from tallymq.service.core.errors import Refused
 from tallymq.service.core.host import Shard
+from tallymq.txn.model.types import NO_TIMER
 
 SLEEP_MS_MAX = 3_600_000
 RETRY_MS = 1_000
@@ -39,8 +40,8 @@ class Alarm:
         self._rung.set()
 
     def set_due(self, due_ms: int) -> None:
-        """Run the work at `due_ms`, unless it runs earlier anyway. 0 means never."""
-        if due_ms == 0 or (self._timer is not None and self._due_ms <= due_ms):
+        """Run the work at `due_ms`, unless it runs earlier anyway. NO_TIMER means never."""
+        if due_ms == NO_TIMER or (self._timer is not None and self._due_ms <= due_ms):
             return
         self._cancel()
         delay_ms = min(max(due_ms - self._now_ms(), 0), SLEEP_MS_MAX)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import MARK, CursorState, DeadState, InFlightRange, QueueEntry
+from tallymq.txn.model.state import MARK, WAITS_FOR_KEY, CursorState, DeadState, InFlightRange, QueueEntry
 
 Spanning = TypeVar("Spanning", InFlightRange, DeadState)
 
@@ -51,8 +51,7 @@ def put_range(draft: Draft, cursor_id: bytes, outstanding: int, in_flight: InFli
     first_offset, last_offset, outstanding = trimmed(in_flight.first_offset, outstanding)
     in_flight = replace(in_flight, first_offset=first_offset, outstanding=bits.pack(outstanding))
     draft.put(keys.in_flight_key(cursor_id, last_offset), in_flight)
-    if in_flight.due_ms == 0:
-        # The range waits for key locks, not for a time.
+    if in_flight.due_ms == WAITS_FOR_KEY:
         return
     if in_flight.lease or in_flight.attempt or in_flight.is_postponed:
         draft.put_timer(in_flight.due_ms, keys.Timer.IN_FLIGHT, cursor_id + keys.number_part(last_offset))
@@ -63,7 +62,7 @@ def put_range(draft: Draft, cursor_id: bytes, outstanding: int, in_flight: InFli
 def delete_range(draft: Draft, cursor_id: bytes, last_offset: int, in_flight: InFlightRange) -> None:
     """Delete a range together with its timer and waiting key."""
     draft.delete(keys.in_flight_key(cursor_id, last_offset))
-    if in_flight.due_ms == 0:
+    if in_flight.due_ms == WAITS_FOR_KEY:
         return
     draft.delete(keys.timer_key(in_flight.due_ms, keys.Timer.IN_FLIGHT, cursor_id + keys.number_part(last_offset)))
     if in_flight.lease == 0:

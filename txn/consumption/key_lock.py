@@ -30,7 +30,7 @@ from tallymq.txn.consumption.in_flight import (
 )
 from tallymq.txn.model import bits, keys
 from tallymq.txn.model.draft import Draft
-from tallymq.txn.model.state import MARK, CursorState, InFlightRange, Mark, QueueState
+from tallymq.txn.model.state import MARK, WAITS_FOR_KEY, CursorState, InFlightRange, Mark, QueueState
 
 _CHUNK = 16
 """How many keys of a lock queue one range read fetches when the number needed is unknown."""
@@ -118,7 +118,7 @@ def queue_up(
 
 def _as_blocked(in_flight: InFlightRange) -> InFlightRange:
     """Return the range in its blocked state."""
-    return replace(in_flight, attempt=0, lease=0, due_ms=0, consumer=0, refund_expired=False)
+    return replace(in_flight, attempt=0, lease=0, due_ms=WAITS_FOR_KEY, consumer=0, refund_expired=False)
 
 
 def following(draft: Draft, cursor_id: bytes, offset: int, count: int) -> list[tuple[int, int]]:
@@ -260,7 +260,7 @@ def _grant_lock(draft: Draft, cursor_id: bytes, cursor: CursorState, offset: int
     if in_flight.lease:
         # The message is already leased, together with the earlier messages of its key.
         return cursor
-    assert in_flight.due_ms == 0, "a blocked message has no due time"
+    assert in_flight.due_ms == WAITS_FOR_KEY, "a blocked message has no due time"
     cut_out(draft, cursor_id, last_offset, in_flight, 1 << (offset - in_flight.first_offset))
     due = replace(in_flight, first_offset=offset, due_ms=draft.stamped_ms)
     put_range(draft, cursor_id, outstanding=1, in_flight=due)

@@ -118,7 +118,7 @@ def _drop_in_flight(
 def _without(cursor: CursorState, in_flight: InFlightRange, count: int) -> CursorState:
     if in_flight.lease:
         return replace(cursor, leased=cursor.leased - count)
-    if in_flight.due_ms:
+    if not in_flight.waits_for_key:
         return replace(cursor, waiting=cursor.waiting - count)
     return replace(cursor, behind=cursor.behind - count)
 

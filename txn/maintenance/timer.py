@@ -17,6 +17,7 @@ from tallymq.txn.model.commands import Expire
 from tallymq.txn.model.draft import Draft
 from tallymq.txn.model.outcomes import Expired
 from tallymq.txn.model.state import CursorState, GroupState, InFlightRange, Mark
+from tallymq.txn.model.types import NO_TIMER
 
 
 def expire(draft: Draft, command: Expire) -> Expired:
@@ -36,9 +37,9 @@ def expire(draft: Draft, command: Expire) -> Expired:
 
 
 def next_timer_ms(draft: Draft) -> int:
-    """Return when the earliest timer is due, or 0 if there is none."""
+    """Return when the earliest timer is due, or NO_TIMER."""
     first = draft.range(keys.TIMERS, keys.end_of(keys.TIMERS), 1, Mark)
-    return keys.first_number(first[0][0]) if first else 0
+    return keys.first_number(first[0][0]) if first else NO_TIMER
 
 
 def _fire(draft: Draft, key: bytes, limit: int) -> int:

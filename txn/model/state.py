@@ -542,11 +542,15 @@ class KeptEpochs(Struct, frozen=True):
     epochs: tuple[tuple[int, int], ...]
 
 
+WAITS_FOR_KEY = 0
+"""The `due_ms` of a range that waits for key locks, and not for a time. It has no lease, timer or waiting key."""
+
+
 class InFlightRange(Struct, frozen=True):
     """An in-flight range: messages of a group that share attempt, lease and due time.
 
     Bit n of `outstanding` is offset `first_offset` + n, and the ranges of a group never overlap. The range is leased
-    until `due_ms`, or, if `lease` is 0, waits until `due_ms`. If both are 0, it waits for key locks.
+    until `due_ms`, or, if `lease` is 0, waits until `due_ms`. See WAITS_FOR_KEY for a range without a time.
 
     `attempt` counts the deliveries that were not refunded, including the current lease. `refund_expired` means that an
     expiry of this lease is refunded. `suspect` means that an earlier lease expired and was refunded, so the messages
@@ -571,6 +575,11 @@ class InFlightRange(Struct, frozen=True):
     """Whether the range waits at its handler's request, and not after a failure."""
     postponed_until_ms: int = 0
     """When its last postponement ended, once it has been leased again. No command's result may depend on this field."""
+
+    @property
+    def waits_for_key(self) -> bool:
+        """Whether the range waits for key locks. The hot path compares with WAITS_FOR_KEY, which saves the call."""
+        return self.due_ms == WAITS_FOR_KEY
 
 
 class DeadState(Struct, frozen=True):

@@ -416,6 +416,10 @@ class CrossShardDue(Struct, frozen=True):
     due_ms: int
 
 
+NO_TIMER = 0
+"""Stands for the due time of the next timer when none is set."""
+
+
 class TimersDue(Struct, frozen=True):
     """Effect: a timer was set for `due_ms`, so the leader should propose Expire then."""
 

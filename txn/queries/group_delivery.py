@@ -154,7 +154,7 @@ def _in_flight(group: str, held: InFlightRange) -> GroupDelivery:
         return GroupDelivery(group, DeliveryStage.NOT_YET, held.attempt, held.due_ms, detail=_POSTPONED)
     if held.attempt == 0:
         # The cursor has passed it but it was never delivered. It has a due time once it holds its key lock.
-        if held.due_ms:
+        if not held.waits_for_key:
             return GroupDelivery(group, DeliveryStage.NOT_YET)
         return GroupDelivery(group, DeliveryStage.BEHIND, detail=_BEHIND)
     stage = DeliveryStage.LEASED if held.lease else DeliveryStage.AWAITS_RETRY

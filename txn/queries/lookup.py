@@ -450,7 +450,7 @@ def earliest_visible_ms(view: View, topic_id: int, queue: int, offset: int) -> i
 
 
 def next_timer_ms(view: View) -> int:
-    """Return when the next Expire is due, or 0 if no timer is set."""
+    """Return when the next Expire is due, or NO_TIMER."""
     return _next_timer_ms(reading(view))
 
 

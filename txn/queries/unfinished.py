@@ -88,7 +88,7 @@ class Unfinished:
         return page[:limit], page[limit].first_offset if len(page) > limit else None
 
     def _heads_in(self, in_flight: InFlightRange, start: int) -> Iterator[Head]:
-        if in_flight.due_ms == 0:
+        if in_flight.waits_for_key:
             return
         for number in bits.numbers(bits.unpack(in_flight.outstanding)):
             offset = in_flight.first_offset + number
@@ -210,7 +210,7 @@ class Unfinished:
 
     def _is_active(self, in_flight: InFlightRange, now_ms: int) -> bool:
         """Return whether a range is neither blocked by key locks, nor postponed, nor in a planned retry."""
-        return in_flight.due_ms != 0 and not in_flight.is_postponed and not self._is_planned(in_flight, now_ms)
+        return not in_flight.waits_for_key and not in_flight.is_postponed and not self._is_planned(in_flight, now_ms)
 
     def _overdue_since_ms(self, in_flight: InFlightRange) -> int:
         if in_flight.is_postponed:
