@@ -3,7 +3,7 @@
 import time
 
 from tests.conformance.production.managed import create_account, old_primary, read_only_spell, rotated_password
-from tests.conformance.production.steps import expect_committed, wait_health, wait_ready
+from tests.conformance.production.steps import apply_in_first_attempt, expect_committed, wait_health, wait_ready
 from tests.conformance.program import Event, Transaction
 from tests.conformance.rig import CHECK_AFTER_MS, Rig, expect, scenario
 from tests.conformance.sending import count_checks, is_checked_twice_since
@@ -13,11 +13,6 @@ SETTLED_S = 30
 """Time enough to rid any pool of an old primary's connections."""
 COUNTED_S = 20
 LOGINS_MAX = 40
-
-
-def apply_in_first_attempt(handler: Transaction) -> None:
-    expect(f"the attempt of {handler.label}", handler.attempt, 1)
-    handler.apply()
 
 
 def leave_in_doubt(rig: Rig) -> Transaction:

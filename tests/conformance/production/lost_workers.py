@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from tests.conformance.database import POSTGRESQL
 from tests.conformance.production.managed import create_account
-from tests.conformance.production.steps import expect_committed, wait_ready
+from tests.conformance.production.steps import apply_in_first_attempt, expect_committed, wait_ready
 from tests.conformance.program import Transaction
 from tests.conformance.rig import Rig, expect, scenario
 
@@ -149,11 +149,6 @@ def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
         rig.database.run(f"ALTER DATABASE {rig.database.name} SET {name} = {value}")
     expect("the stricter settings", settings_with("both", database_tcp_timeout_ms=30_000), "7 5 3 30000")
     expect("the stricter settings", settings_with("lax", database_tcp_timeout_ms=50_000), "7 5 3 40000")
-
-
-def apply_in_first_attempt(handler: Transaction) -> None:
-    expect(f"the attempt of {handler.label}", handler.attempt, 1)
-    handler.apply()
 
 
 @scenario("keepalives", database="postgresql")

@@ -20,6 +20,11 @@ def expect_committed(*senders: Transaction) -> None:
         expect(f"the outcome of {sender.label}", sender.outcome(), "committed")
 
 
+def apply_in_first_attempt(handler: Transaction) -> None:
+    expect(f"the attempt of {handler.label}", handler.attempt, 1)
+    handler.apply()
+
+
 def publish_at_once(rig: Rig, senders: Sequence[Transaction]) -> None:
     """Let open transactions write, publish and return, without waiting for any of them."""
     for sender in senders:
