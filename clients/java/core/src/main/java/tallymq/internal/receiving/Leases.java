@@ -1,8 +1,6 @@
 package tallymq.internal.receiving;
 
 import com.google.common.collect.Lists;
-import com.google.common.util.concurrent.ListenableFuture;
-import com.google.common.util.concurrent.SettableFuture;
 import io.grpc.MethodDescriptor;
 import java.lang.System.Logger.Level;
 import java.time.Duration;
@@ -11,18 +9,14 @@ import java.util.List;
 import java.util.Set;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
-import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
-import tallymq.PostponeException;
 import tallymq.RejectException;
 import tallymq.RetryLaterException;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
-import tallymq.internal.broker.Gatherer;
 import tallymq.internal.common.Causes;
-import tallymq.internal.common.Deadline;
 import tallymq.internal.common.Problems;
 import tallymq.v1.AckRequest;
 import tallymq.v1.BrokerGrpc;
@@ -37,26 +31,19 @@ final class Leases {
     static final int HELD_MAX = 1000;
 
     private static final int REASON_LENGTH_MAX = 1024;
-    private static final long DELAY_MS_MAX = Duration.ofDays(1).toMillis();
-    private static final long BLOCKED_PAUSE_MS = 1000;
-    private static final String CANNOT_POSTPONE =
-            "Postponing needs TallyMQ 0.7.0 on every node and gateway, so this message uses an attempt";
 
     private final Broker broker;
     private final Problems problems;
     private final int leaseMs;
     private final Set<String> held = ConcurrentHashMap.newKeySet();
     private final Acknowledgements acknowledgements;
-    private final Gatherer<Postponement> postponements;
     private final AtomicInteger settling = new AtomicInteger();
-    private volatile Deadline ignoresDelaysUntil = Deadline.after(Duration.ZERO);
 
     Leases(Broker broker, Duration lease, Problems problems) {
         this.broker = broker;
         this.problems = problems;
         this.leaseMs = (int) lease.toMillis();
         this.acknowledgements = new Acknowledgements(broker.timer(), this::sendAcknowledgements);
-        this.postponements = new Gatherer<>(broker.timer(), /* burstMs= */ 0, this::sendPostponements);
     }
 
     void hold(Received message) {
@@ -113,10 +100,6 @@ final class Leases {
 
     /** Returns the task that reports a failure. The exception is the application's code, so only the caller reads it. */
     Supplier<CompletableFuture<?>> prepareFailure(Received message, Throwable error) {
-        if (error instanceof PostponeException postponed) {
-            var postponement = new Postponement(message, postponed.delay(), error instanceof BlockedException);
-            return () -> postpone(postponement);
-        }
         var request = NackRequest.newBuilder().addReceipts(message.raw().getReceipt());
         String reason = Causes.describe(error);
         if (error instanceof RejectException) {
@@ -127,61 +110,6 @@ final class Leases {
         }
         request.setReason(reason.substring(0, Math.min(reason.length(), REASON_LENGTH_MAX)));
         return () -> settle(BrokerGrpc.getNackMethod(), request.build(), request.getReceiptsList());
-    }
-
-    private CompletableFuture<?> postpone(Postponement postponement) {
-        if (!ignoresDelaysUntil.hasPassed()) {
-            return retryInstead(postponement);
-        }
-        postponements.add(
-                postponement, postponement.message().raw().getReceipt().length());
-        return postponement.reported();
-    }
-
-    private ListenableFuture<?> sendPostponements(List<Postponement> gathered) {
-        var ended = SettableFuture.<Boolean>create();
-        var calls = Postponement.calls(gathered).stream().map(this::postponeTogether);
-        CompletableFuture.allOf(calls.toArray(CompletableFuture<?>[]::new))
-                .whenComplete((done, error) -> ended.set(true));
-        return ended;
-    }
-
-    private CompletableFuture<?> postponeTogether(List<Postponement> members) {
-        List<String> receipts =
-                members.stream().map(each -> each.message().raw().getReceipt()).toList();
-        // The longest wait, rounded up, so that no message comes early.
-        long leftMs = members.stream().mapToLong(each -> each.due().leftMs()).reduce(0, Math::max);
-        long delayMs = Math.min(leftMs + 1, DELAY_MS_MAX);
-        var request = ReleaseLeaseRequest.newBuilder().addAllReceipts(receipts).setDelayMs((int) delayMs);
-        return broker.start(BrokerGrpc.getReleaseMethod(), request.build())
-                .whenCompleteAsync(
-                        (reply, error) -> {
-                            if (hasName(error, "UPGRADE_UNFINISHED")) {
-                                members.forEach(this::retryInstead);
-                                return;
-                            }
-                            if (error == null && !reply.getDelayed()) {
-                                // An older server has made the message due at once, and would do so again and again.
-                                ignoresDelaysUntil = Deadline.after(Duration.ofMinutes(1));
-                            }
-                            forget(receipts, error);
-                            members.forEach(each -> each.reported().complete(true));
-                        },
-                        broker.timer());
-    }
-
-    private CompletableFuture<?> retryInstead(Postponement postponement) {
-        if (postponement.isBlocked()) {
-            // A block must use no attempt. A released message is due at once, so it first waits here.
-            Runnable release = () -> release(List.of(postponement.message()))
-                    .whenComplete((reply, error) -> postponement.reported().complete(true));
-            broker.timer().schedule(release, BLOCKED_PAUSE_MS, TimeUnit.MILLISECONDS);
-            return postponement.reported();
-        }
-        problems.logRarely(Level.ERROR, CANNOT_POSTPONE, postponement.message().toString());
-        return prepareFailure(postponement.message(), new RetryLaterException(CANNOT_POSTPONE, postponement.delay()))
-                .get()
-                .whenComplete((reply, error) -> postponement.reported().complete(true));
     }
 
     CompletableFuture<?> release(List<Received> messages) {
@@ -214,7 +142,8 @@ final class Leases {
         });
     }
 
-    private void forget(List<String> receipts, @Nullable Throwable error) {
+    /** Stops renewing these leases, once the call that reports their outcome has ended. */
+    void forget(List<String> receipts, @Nullable Throwable error) {
         receipts.forEach(held::remove);
         if (error != null) {
             problems.logRarely(
@@ -222,7 +151,7 @@ final class Leases {
         }
     }
 
-    private static boolean hasName(@Nullable Throwable error, String name) {
+    static boolean hasName(@Nullable Throwable error, String name) {
         return error instanceof TallyException refusal && refusal.errorName().equals(name);
     }
 

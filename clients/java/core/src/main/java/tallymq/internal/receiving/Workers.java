@@ -43,6 +43,7 @@ final class Workers {
     private final CallThreads calls;
     private final Backlog backlog;
     private final Leases leases;
+    private final Postponer postponer;
     private final ParkedMessages parked;
     private final FailureLog failures;
     private final SagaFailures sagas;
@@ -71,6 +72,7 @@ final class Workers {
         this.calls = new CallThreads(options);
         this.backlog = new Backlog(calls::capacity);
         this.leases = new Leases(broker, options.lease(), problems);
+        this.postponer = new Postponer(broker, leases, problems);
         this.parked = new ParkedMessages(options, leases, timer, problems);
         this.failures = new FailureLog(options.group());
         this.sagas = new SagaFailures(options, publisher);
@@ -253,8 +255,10 @@ final class Workers {
         }
         problems.clear(activity);
         if (outcome instanceof Outcome.Failed failed) {
-            endRun(run, leases.prepareFailure(message, failed.error()));
-            if (!(failed.error() instanceof PostponeException)) {
+            if (failed.error() instanceof PostponeException postponed) {
+                endRun(run, postponer.prepare(message, postponed));
+            } else {
+                endRun(run, leases.prepareFailure(message, failed.error()));
                 call.trace.logFailure(failed.error(), () -> failures.log(message, failed.error()));
             }
             return;
