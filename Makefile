@@ -377,8 +377,8 @@ mutants: .venv/installed ## Check that the tests catch each deliberate bug (ARGS
 	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m tests.mutants $(ARGS)
 
 docs: .venv/installed ## Build the manual into build/docs/html; a broken link fails
-	@$(BIN)/python docs/site/stage.py
-	@$(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs/site \
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m docs.site.stage
+	@PYTHONPATH='$(CURDIR)' $(BIN)/python -m sphinx --quiet --fail-on-warning --fresh-env --conf-dir docs/site \
 		--doctree-dir build/docs/doctrees build/docs/source build/docs/html
 	@echo "Open build/docs/html/index.html"
 

@@ -93,13 +93,23 @@ def _serve(arguments: Sequence[str], supervisor: Supervisor | None) -> int:
     return node_program.start(settings, supervisor)
 
 
-def _run_command(name: str, arguments: Sequence[str]) -> int:
+def parsers() -> list[argparse.ArgumentParser]:
+    """Return the parser of the server and those of its subcommands, for the manual."""
+    return [_parser(), *map(_command_parser, COMMANDS)]
+
+
+def _command_parser(name: str) -> argparse.ArgumentParser:
     command = import_module(COMMANDS[name])
     parser = argparse.ArgumentParser(prog=f"tallymqd {name}", description=command.__doc__, allow_abbrev=False)
     command.add_arguments(parser)
     _add_settings_options(parser)
+    return parser
+
+
+def _run_command(name: str, arguments: Sequence[str]) -> int:
+    command = import_module(COMMANDS[name])
     # The options that only a server has keep their defaults.
-    given = parser.parse_args(arguments, _parser().parse_args([]))
+    given = _command_parser(name).parse_args(arguments, _parser().parse_args([]))
     ignore_hangups()
     try:
         return int(command.run(given, _settings(given)))

@@ -4,7 +4,7 @@ import importlib.metadata
 
 project = "TallyMQ"
 release = importlib.metadata.version("tallymq")
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "docs.site.search"]
 
 myst_heading_anchors = 4
 # Docstrings put code between single backticks.
@@ -31,6 +31,16 @@ def _examples_as_code(
     lines[:] = [part for line in lines for part in (["", "Example::", ""] if line == "Example:" else [line])]
 
 
+def _collapse_sidebar(_app: object, _page: str, _template: str, context: dict, _doctree: object) -> None:
+    """List the pages of the commands and of the API only within their sections.
+
+    Otherwise Sphinx copies every heading of the manual for each page's sidebar, which doubles the time of the build.
+    """
+    toctree = context["toctree"]
+    context["toctree"] = lambda **options: toctree(**options | {"collapse": True})
+
+
 def setup(app) -> None:  # noqa: ANN001 - Sphinx's application
-    """Run before Napoleon reads the docstring."""
+    """Run before Napoleon reads the docstring, and before the theme draws the sidebar."""
+    app.connect("html-page-context", _collapse_sidebar, priority=400)
     app.connect("autodoc-process-docstring", _examples_as_code, priority=400)

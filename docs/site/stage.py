@@ -2,6 +2,7 @@
 
 It follows the links from the index. A linked source file or folder becomes a page that shows its code, the index's
 sections become the navigation, and each module in the table of reference.md becomes a page of the API reference.
+The pages of the commands exist only in the site, so only the site's cli.md links to them.
 """
 
 from __future__ import annotations
@@ -12,10 +13,14 @@ import shutil
 import sys
 from pathlib import Path
 
+from docs.site import commands, settings
+
 ROOT = Path(__file__).resolve().parents[2]
 IMAGES = (".png", ".svg")
 INDEX = ROOT / "docs" / "README.md"
 REFERENCE = ROOT / "docs" / "reference.md"
+COMMAND_LINE = ROOT / "docs" / "cli.md"
+CONFIGURATION = ROOT / "docs" / "configuration.md"
 CODE_OR_LINK = re.compile(
     r"^ *```.*?^ *```|`[^`\n]*`|\]\((?!\w+:)(?P<path>[^)\s#]+)(?P<anchor>#[^)\s]*)?\)", re.M | re.S
 )
@@ -101,6 +106,15 @@ def with_modules(text: str, source: Path) -> str:
     return MODULE_ROW.sub(r"| [`\1`](../api/\1.rst) |", text) + toctree([f"/api/{module}" for module in modules])
 
 
+def with_commands(text: str, source: Path) -> str:
+    """Write the pages of the commands, and return cli.md with links to them before its first section."""
+    pages = commands.pages()
+    for name, page in pages.items():
+        write(source / "docs" / "commands" / f"{name}.md", page)
+    text = text.replace("\n## ", f"\n{commands.contents('commands')}\n\n## ", 1)
+    return text + toctree([f"commands/{name}" for name in pages])
+
+
 def write(path: Path, content: str | bytes) -> None:
     """Write a file and its folders."""
     path.parent.mkdir(parents=True, exist_ok=True)
@@ -127,6 +141,8 @@ def stage(source: Path) -> None:
             text += "".join(toctree([str(staged(page)) for page in pages], name) for name, pages in sections.items())
         elif path == REFERENCE:
             text = with_modules(text, source)
+        elif path == COMMAND_LINE:
+            text = with_commands(text, source)
         # Code would crowd the manual out of the search results.
         front = (
             "" if path in listed else f"---\norphan: true\n{'' if path.suffix == '.md' else 'nosearch: true'}\n---\n"
@@ -137,4 +153,7 @@ def stage(source: Path) -> None:
 
 
 if __name__ == "__main__":
+    # Failing shows CI that the committed table was out of date.
+    if settings.refresh(CONFIGURATION):
+        sys.exit("The table of settings in docs/configuration.md was rewritten. Commit it, and run `make docs` again.")
     stage(ROOT / "build" / "docs" / "source")

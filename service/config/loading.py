@@ -225,6 +225,7 @@ OTHER_VARIABLES = frozenset(
         "CONTEXT",
         "DATABASE_URL",
         "DATABASE_URL_FILE",
+        "SENDER_DATABASE_URL",
         "FORWARDING",
         "NO_SKIPS",
         "URL",

@@ -11,8 +11,6 @@ from tallymq.service.config.settings import Address, SettingsError
 from tests.support.command_line import read_settings
 from tests.support.tables import for_each
 
-ROOT = Path(__file__).resolve().parents[3]
-
 
 def from_text(folder: Path, text: str) -> object:
     file = folder / "node.toml"
@@ -180,21 +178,6 @@ def test_listening_beyond_loopback_is_possible_when_said_to_be_insecure() -> Non
 
 def test_client_variables_are_ignored() -> None:
     assert load(None, {"TALLYMQ_SERVER": "b:7070", "TALLYMQ_TLS_KEY": "mine.pem"}, {}).server_key is None
-
-
-def settings_table() -> str:
-    rows = ["| key | default | allowed | meaning |", "| --- | --- | --- | --- |"]
-    for each in SETTINGS:
-        default = str(each.default).lower() if each.kind == "flag" else each.default
-        shown = f"`{default}`" if default != "" else "none"
-        # A number's key or meaning says what it counts. A path's unit is the format of its file.
-        allowed = f"{each.unit} file" if each.allowed == "a path" and each.unit else each.allowed
-        rows.append(f"| `{each.name}` | {shown} | {allowed} | {each.meaning} |")
-    return "\n".join(rows)
-
-
-def test_the_manual_lists_every_setting() -> None:
-    assert f"\n\n{settings_table()}\n\n" in (ROOT / "docs" / "configuration.md").read_text(encoding="utf-8")
 
 
 def test_a_setting_has_its_standard_name_and_its_released_one(tmp_path: Path) -> None:
