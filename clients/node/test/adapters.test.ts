@@ -1,7 +1,7 @@
 // What must hold with each driver and ORM.
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
-import { describe, test } from "node:test";
+import { describe, type TestContext, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
 import type { Knex } from "knex";
@@ -301,6 +301,74 @@ for (const stack of STACKS) {
         [wanted],
       );
     });
+  });
+}
+
+// Nothing public in a transaction of Prisma 7 names its connection, and its driver adapter brings its own pg 8.
+for (const stack of STACKS.filter((name) => IS_POSTGRES && name !== "prisma")) {
+  test(`concurrent publishes through ${stack} give pg one query at a time`, async (t) => {
+    const service = await Service.start(t, stack);
+    const overlaps = await recordOverlaps(t);
+    const labels = Array.from({ length: 40 }, (_, index) => `${index}`);
+    await service.transaction(async (tx) => {
+      const publishes: Promise<void>[] = [];
+      // Some begin in one tick, and others while an earlier one sets its anchor or inserts its marker.
+      for (const [index, label] of labels.entries()) {
+        publishes.push(service.publish(tx, label));
+        if (index % 4 === 3) await setImmediate();
+        if (index % 8 === 7) await publishes[index - 7];
+      }
+      await Promise.all(publishes);
+    });
+    assert.deepEqual(overlaps, []);
+    assert.deepEqual(await service.received(), labels);
+  });
+}
+
+/** Returns a list that gets each query which a client of pg is given while it runs another. */
+async function recordOverlaps(t: TestContext): Promise<unknown[]> {
+  const { prototype } = (await import("pg")).Client;
+  const { query } = prototype;
+  const overlaps: unknown[] = [];
+  t.mock.method(prototype, "query", function (this: { readyForQuery: boolean }, ...parameters: unknown[]) {
+    if (!this.readyForQuery) overlaps.push(parameters[0]);
+    return Reflect.apply(query, this, parameters);
+  });
+  return overlaps;
+}
+
+if (IS_POSTGRES) {
+  for (const rollback of ["ROLLBACK TO SAVEPOINT part", "ROLLBACK AND CHAIN"]) {
+    test(`${rollback} undoes the publishes that wait for the connection, and no later one`, async (t) => {
+      const service = await Service.start(t);
+      await service.transaction(async (tx) => {
+        await service.sql("SAVEPOINT part", tx);
+        const undone = ["running", "next", "behind it"].map((label) =>
+          assert.rejects(service.publish(tx, label), /needs an open transaction/),
+        );
+        await service.sql(rollback, tx);
+        await Promise.all([...undone, service.publish(tx, "later")]);
+      });
+      assert.deepEqual(await service.received(), ["later"]);
+    });
+  }
+
+  test("a publish through a proxy does not wait for a blocked one of another transaction", async (t) => {
+    const service = await Service.start(t);
+    const current = new AsyncLocalStorage<object>();
+    const proxy = proxyOf(current);
+    const publish = (tx: unknown, label: string) => current.run(tx as object, () => service.publish(proxy, label));
+    const lock = (tx: unknown) => service.sql(`LOCK TABLE ${service.name}`, tx);
+    await service.transaction(async (blocked) => {
+      let waiting: Promise<unknown> | undefined;
+      await service.transaction(async (holder) => {
+        await lock(holder);
+        waiting = Promise.all([lock(blocked), publish(blocked, "blocked")]);
+        await publish(holder, "holder");
+      });
+      await waiting;
+    });
+    assert.deepEqual(await service.received(), ["holder", "blocked"]);
   });
 }
 

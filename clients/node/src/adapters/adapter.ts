@@ -37,6 +37,14 @@ export interface Adapter<Tx> {
    * @internal
    */
   readonly mayJoinStatements?: boolean | undefined;
+  /**
+   * For a library that passes concurrent statements on to pg: returns an object that stands for the connection of `tx`.
+   * It must be a member of `tx`, which may be a proxy for several transactions. The client's statements on that
+   * connection then wait for each other.
+   *
+   * @internal
+   */
+  connectionOf?(tx: Tx): object | undefined;
   /** The most connections of the pool, if the driver tells. */
   readonly poolSize?: number | undefined;
   /** A risk of this set-up, which the client logs at its start. */

@@ -52,6 +52,7 @@ export function drizzleAdapter<Query, Tx extends { execute(query: Query): Promis
     mayJoinStatements: true,
     poolSize: poolSizeOf((db.$client as { options?: { max?: number } }).options?.max),
     startWarning: pgPool && !onClient ? MAY_LEAK : undefined,
+    connectionOf: (tx) => pgPool && (tx as { _?: { session?: object } })._?.session,
     async query(tx, { strings, values }) {
       // Drizzle returns the driver's own result.
       const result = await tx.execute(sql(strings, ...values));

@@ -9,6 +9,7 @@ interface Knex<Trx> {
 interface Transaction {
   raw(text: string, values: string[]): PromiseLike<unknown>;
   isCompleted?(): boolean;
+  readonly client?: object;
 }
 
 /** Adapts Knex on pg or mysql2. A transaction is the argument of `knex.transaction`'s callback, or its result. */
@@ -17,6 +18,7 @@ export function knexAdapter<Trx extends Transaction>(knex: Knex<Trx>): Adapter<T
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(knex.client?.config?.pool?.max),
+    connectionOf: (trx) => trx.client,
     async query(trx, { strings, values }) {
       // Knex's own refusal has no code, and would count as a lost connection.
       if (trx.isCompleted?.()) throw new NoTransaction();

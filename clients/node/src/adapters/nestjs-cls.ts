@@ -27,6 +27,7 @@ export function joinHost<Tx>(adapter: Adapter<Tx>, host: TransactionHost): Adapt
     poolSize: adapter.poolSize,
     // Outside a transaction, `tx` is the ORM itself.
     startWarning: "$client" in Object(host.tx) ? UNGUARDED_DRIZZLE : adapter.startWarning,
+    connectionOf: (tx) => adapter.connectionOf?.(tx),
     query: (tx, statement) => adapter.query(tx, statement),
     transaction(work, isolation, warn) {
       if (isolation) return adapter.transaction(work, isolation);

@@ -1,4 +1,5 @@
 import { check, refuseUnknown } from "../common/settings.js";
+import { StatementQueue } from "../tables/statement-queue.js";
 import { type Adapter, poolSizeOf } from "./adapter.js";
 import { type Borrowed, transact } from "./borrowed.js";
 
@@ -8,6 +9,7 @@ const SESSION_STATE = `
   UNION ALL SELECT 1 FROM pg_prepared_statements WHERE from_sql`;
 
 interface PoolClient {
+  readonly connection?: object;
   query(text: string, values?: string[]): Promise<{ rows: unknown[] }>;
   on(event: "error", listener: () => void): unknown;
   off(event: "error", listener: () => void): unknown;
@@ -39,6 +41,7 @@ export function pgAdapter<Client extends PoolClient>(pool: Pool<Client>, options
     discardsBy: "closing",
     mayJoinStatements: true,
     poolSize: poolSizeOf(pool.options?.max),
+    connectionOf: (client) => client.connection,
     query: async (client, { text, values }) => (await client.query(text, values)).rows,
     transaction: async (work, isolation) => transact(await borrowFromPg(pool), work, isolation, bareConnection),
   };
@@ -51,7 +54,11 @@ export async function borrowFromPg<Client extends PoolClient>(pool: Pool<Client>
   client.on("error", ignore);
   return {
     connection: client,
-    isSessionClean: async () => (await client.query(SESSION_STATE)).rows.length === 0,
+    async isSessionClean() {
+      // A publish that the failed handler has left behind may have a statement in flight.
+      const { rows } = await StatementQueue.of(client.connection ?? client).run(() => client.query(SESSION_STATE));
+      return rows.length === 0;
+    },
     begin: (isolation) => client.query(isolation ? `BEGIN ISOLATION LEVEL ${isolation}` : "BEGIN"),
     release() {
       client.off("error", ignore);

@@ -33,6 +33,8 @@ export function sequelizeAdapter<Transaction extends object>(sequelize: Sequeliz
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(sequelize.config.pool?.max) ?? DEFAULT_POOL_SIZE,
+    // The typings lack this field. It is only compared, and without it the statements reach pg as they come.
+    connectionOf: (tx) => (tx as { connection?: object }).connection,
     async query(tx, { text, values }) {
       // For anything but a transaction, the statement runs on the pool, and `publish` names the mistake.
       const transaction = Reflect.get(tx, "afterCommit") ? tx : null;

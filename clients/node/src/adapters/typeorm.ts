@@ -43,6 +43,7 @@ export function typeormAdapter<Manager extends { query(text: string, values: str
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(extra?.max ?? extra?.connectionLimit ?? poolSize),
+    connectionOf: runnerOf,
     async query(manager, { text, values }) {
       // For UPDATE and DELETE on PostgreSQL, TypeORM returns the rows and their count.
       const result = await manager.query(text, values);

@@ -12,6 +12,7 @@ export function warnIfUnjoined<Tx>(adapter: Adapter<Tx>, problems: Problems): Ad
     discardsBy: adapter.discardsBy,
     poolSize: adapter.poolSize,
     startWarning: adapter.startWarning,
+    connectionOf: (tx) => adapter.connectionOf?.(tx),
     query: (tx, statement) => adapter.query(tx, statement),
     transaction(work, isolation, warn) {
       if (isolation) return adapter.transaction(work, isolation);

@@ -50,8 +50,8 @@ export class Anchor {
   }
 
   /** Returns whether the anchor is still set, in the transaction of the given session. */
-  isSetIn(db: Session): Promise<boolean> {
-    return db.exists(sql`SELECT 1 ${this.#condition()}`);
+  isSetIn(session: Session): Promise<boolean> {
+    return session.stamped((db, stamp) => db.exists(sql`SELECT 1 ${this.#condition(stamp)}`));
   }
 
   /** Fails if a check has fenced the id. */
@@ -64,7 +64,7 @@ export class Anchor {
       );
       return;
     }
-    const select = sql`SELECT ${db.id(id)}, 1, ${db.clock} ${this.#condition()}`;
+    const select = (ifSet: Fragment) => sql`SELECT ${db.id(id)}, 1, ${db.clock} ${ifSet}`;
     await this.#insert(sql`tallymq_txn (txn_id, state, created_ms)`, select);
   }
 
@@ -73,17 +73,17 @@ export class Anchor {
     const { db } = this;
     const into = sql`tallymq_messages (${RELAY_COLUMNS})`;
     const rows = messages.map((message) => relayValues(db, message));
-    if (rows.length === 1) return this.#insert(into, sql`SELECT ${rows} ${this.#condition()}`);
+    if (rows.length === 1) return this.#insert(into, (ifSet) => sql`SELECT ${rows} ${ifSet}`);
     const numbered = rows.map((row, place) => sql`${db.number(place)}, ${row}`);
     if (db.isPostgres) {
       const given = sql`(VALUES ${numbered.map((row) => sql`(${row})`)}) AS given (place, ${RELAY_COLUMNS})`;
-      return this.#insert(into, sql`SELECT ${RELAY_COLUMNS} FROM ${given} ${this.#condition()} ORDER BY place`);
+      return this.#insert(into, (ifSet) => sql`SELECT ${RELAY_COLUMNS} FROM ${given} ${ifSet} ORDER BY place`);
     }
     // MySQL and MariaDB spell VALUES differently.
     const given = sql`WITH given (place, ${RELAY_COLUMNS}) AS (SELECT ${join(numbered, " UNION ALL SELECT ")})`;
     return this.#insert(
       into,
-      sql`${given} SELECT ${RELAY_COLUMNS} FROM given WHERE EXISTS (SELECT 1 ${this.#condition()}) ORDER BY place`,
+      (ifSet) => sql`${given} SELECT ${RELAY_COLUMNS} FROM given WHERE EXISTS (SELECT 1 ${ifSet}) ORDER BY place`,
     );
   }
 
@@ -94,7 +94,8 @@ export class Anchor {
     try {
       if (db.isPostgres) {
         // No such setting exists, and any error aborts PostgreSQL's transaction.
-        await db.run(sql`SELECT current_setting('a publish of TallyMQ has failed') ${this.#condition()}`);
+        const failing = sql`SELECT current_setting('a publish of TallyMQ has failed')`;
+        await db.stamped((own, stamp) => own.run(sql`${failing} ${this.#condition(stamp)}`));
       } else {
         // MySQL has no aborted state, and after a ROLLBACK the application's next statements would commit.
         await db.run(sql`KILL CONNECTION_ID()`);
@@ -106,24 +107,26 @@ export class Anchor {
     }
   }
 
-  async #insert(into: Fragment, select: Fragment): Promise<void> {
+  async #insert(into: Fragment, select: (ifSet: Fragment) => Fragment): Promise<void> {
     const { db, id } = this;
-    const insert = sql`INSERT INTO ${into} ${select}`;
+    const insert = (stamp: Fragment) => sql`INSERT INTO ${into} ${select(this.#condition(stamp))}`;
     if (db.isPostgres) {
       // The condition names no row, so it is evaluated once, before the first row removes the anchor.
       const result = this.#isLastRow ? setAnchors(sql`replace(${ANCHORS}, ${id}::text, '')`) : sql`1`;
-      if (!(await db.exists(sql`${insert} RETURNING ${result}`))) throw new NoTransaction();
+      const isInserted = await db.stamped((own, stamp) => own.exists(sql`${insert(stamp)} RETURNING ${result}`));
+      if (!isInserted) throw new NoTransaction();
     } else {
       // If the anchor is gone, so is the application's work, and the message shares its fate.
-      await db.run(insert);
+      await db.stamped((own, stamp) => own.run(insert(stamp)));
       if (this.#isLastRow) await deleteRows(db, [id]);
     }
   }
 
-  #condition(): Fragment {
+  /** @param stamp - is stored even if the anchor is gone. It has only digits, so no id can match it. */
+  #condition(stamp: Fragment): Fragment {
     // A locking read takes no snapshot, so the application's first read still sees what it would have seen.
     return this.db.isPostgres
-      ? sql`WHERE strpos(${ANCHORS}, ${this.id}::text) > 0`
+      ? sql`WHERE strpos(concat(${ANCHORS}, ${stamp}), ${this.id}::text) > 0`
       : sql`FROM tallymq_txn AS anchor WHERE anchor.txn_id = ${this.id} FOR UPDATE`;
   }
 }

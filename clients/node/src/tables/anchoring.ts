@@ -42,7 +42,7 @@ export class Anchoring {
 
   /** Marks the caller's position at once, because the application may roll back and go on while the publish waits. */
   locate(): Promise<Position> {
-    const keys = sql`SELECT ${transactionKey(this.db)} AS a, ${identityKey(this.db)} AS b`;
+    const keys = sql`${transactionKey(this.db)} AS a, ${identityKey(this.db)} AS b`;
     return this.db.isPostgres ? this.#locateOnPostgres(keys) : this.#doomOnFailure(this.#locateOnMysql(keys));
   }
 
@@ -54,9 +54,9 @@ export class Anchoring {
     // Only a transaction's first publish adds its id. The suffix keeps a later one from restoring an undone anchor.
     const offered = `${this.#prefix}${this.#count++}.`;
     const added = sql`CASE WHEN strpos(${ANCHORS}, ${this.#prefix}::text) > 0 THEN '' ELSE ${offered}::text END`;
-    const [transaction = "", identity = "", ids = ""] = await this.db.row(
-      sql`${keys}, ${setAnchors(sql`concat(${ANCHORS}, ${added})`)} AS c`,
-    );
+    const row = await this.db.locate(sql`${keys}, ${setAnchors(sql`concat(${ANCHORS}, ${added})`)} AS c`);
+    if (!row) throw new NoTransaction();
+    const [transaction = "", identity = "", ids = ""] = row;
     const start = ids.indexOf(this.#prefix);
     const id = ids.slice(start, ids.indexOf(".", start) + 1);
     return { key: `${identity} ${transaction}`, anchor: async () => new Anchor(this.db, transaction, identity, id) };
@@ -65,7 +65,8 @@ export class Anchoring {
   async #locateOnMysql(keys: Fragment): Promise<Position> {
     const index = Math.min(this.#count++, SAVEPOINT_INDEX_MAX);
     const savepoint = new Fragment([`SAVEPOINT tallymq_publish_${this.#number}_${index}`]);
-    const [, [connection = "", identity = ""]] = await Promise.all([this.db.run(savepoint), this.db.row(keys)]);
+    const [, row] = await Promise.all([this.db.run(savepoint), this.db.row(sql`SELECT ${keys}`)]);
+    const [connection = "", identity = ""] = row;
     const key = `${identity} ${connection}`;
     const anchor = async () => {
       const id = await inTurn(key, () => this.#doomOnFailure(this.#insertRow(key, savepoint)));

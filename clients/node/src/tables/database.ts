@@ -4,6 +4,7 @@ import { within } from "../common/time.js";
 import { Failover, isOn } from "./failover.js";
 import { explain, ReadOnlyServer } from "./failures.js";
 import { Fragment, Session, sql } from "./sql.js";
+import { StatementQueue } from "./statement-queue.js";
 
 /** After this time the caller goes on, so that a connection that has died in silence stops no loop for ever. */
 const SILENCE_MS_MAX = 60_000;
@@ -47,7 +48,12 @@ export class Database<Tx> {
   }
 
   session(tx: Tx): Session {
-    return new Session((statement) => this.adapter.query(tx, statement), this.isPostgres);
+    const findQueue = () => {
+      // MySQL's drivers have a queue of their own.
+      const connection = this.isPostgres && this.adapter.connectionOf?.(tx);
+      return connection ? StatementQueue.of(connection) : undefined;
+    };
+    return new Session((statement) => this.adapter.query(tx, statement), this.isPostgres, findQueue);
   }
 
   /** Commits the work in a new transaction, and returns its result. Throws a TallyError. */

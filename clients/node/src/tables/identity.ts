@@ -27,11 +27,14 @@ export function identityKey(db: Session): Fragment {
 }
 
 export async function identify(db: Session): Promise<Identity> {
-  const [key = "", name = "", start = ""] = await db.row(
-    db.isPostgres
-      ? sql`SELECT ${identityKey(db)} AS a, current_database() || '.' || relnamespace::regnamespace::text AS b,
-          ${POSTGRES_START}::text AS c FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass`
-      : sql`SELECT ${identityKey(db)} AS a, DATABASE() AS b`,
+  // The first publishes after a failover run this in the application's transaction.
+  const [key = "", name = "", start = ""] = await db.stamped((own, stamp) =>
+    own.row(
+      db.isPostgres
+        ? sql`SELECT ${identityKey(db)} AS a, current_database() || '.' || relnamespace::regnamespace::text AS b,
+          ${POSTGRES_START}::text AS c, ${stamp} AS d FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass`
+        : sql`SELECT ${identityKey(db)} AS a, DATABASE() AS b`,
+    ),
   );
   const server = db.isPostgres ? start : await mysqlServer(db);
   return { name, key, id: (await hash(name)) + (await hash(server)) };

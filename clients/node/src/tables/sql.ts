@@ -1,6 +1,7 @@
 import { randomUUID } from "node:crypto";
 import type { Statement } from "../adapters/adapter.js";
 import { isDuplicateKey } from "./failures.js";
+import type { StatementQueue } from "./statement-queue.js";
 
 /** The most rows that one statement names. */
 export const IDS_MAX = 500;
@@ -55,14 +56,43 @@ function fragmentOf(part: Part): Fragment {
 export class Session {
   readonly #query: (statement: Statement) => Promise<unknown>;
 
+  /** @param findQueue - is asked for each statement, because a proxy may stand for several connections */
   constructor(
     query: (statement: Statement) => Promise<unknown>,
     readonly isPostgres: boolean,
+    private readonly findQueue: () => StatementQueue | undefined = () => undefined,
   ) {
     this.#query = query;
   }
 
-  run({ strings, values }: Fragment): Promise<unknown> {
+  async run(query: Fragment): Promise<unknown> {
+    const queue = this.findQueue();
+    return await (queue ? queue.run(() => this.#send(query)) : this.#send(query));
+  }
+
+  /** Runs a later statement of a publish. It must use the given session, and on PostgreSQL evaluate `stamp`, a text. */
+  async stamped<T>(send: (db: Session, stamp: Fragment) => Promise<T>): Promise<T> {
+    const queue = this.findQueue();
+    return await (queue ? queue.run((stamp) => send(this.#unqueued(), storeStamp(stamp))) : send(this, sql`''::text`));
+  }
+
+  /** Selects the columns as the first statement of a publish. Returns undefined if a rollback has overtaken it. */
+  async locate(columns: Fragment): Promise<string[] | undefined> {
+    const queue = this.findQueue();
+    if (!queue) return this.row(sql`SELECT ${columns}`);
+    return queue.locate(async (stamp) => {
+      const [found, , ...result] = await this.#unqueued().row(
+        sql`SELECT current_setting('tallymq.stamp', true) AS found, ${storeStamp(stamp)} AS stored, ${columns}`,
+      );
+      return { result, found: Number(found) };
+    });
+  }
+
+  #unqueued(): Session {
+    return new Session(this.#query, this.isPostgres);
+  }
+
+  #send({ strings, values }: Fragment): Promise<unknown> {
     return this.#query({
       text: strings.reduce((text, next, place) => `${text}${this.isPostgres ? `$${place}` : "?"}${next}`),
       strings: Object.assign([...strings], { raw: strings }),
@@ -123,6 +153,11 @@ export class Session {
   text(column: Fragment): Fragment {
     return this.isPostgres ? sql`CAST(${column} AS text)` : sql`CAST(${column} AS CHAR)`;
   }
+}
+
+/** As a subquery it runs once, so a condition that contains it is still evaluated once for the whole statement. */
+function storeStamp(stamp: number): Fragment {
+  return sql`(SELECT set_config('tallymq.stamp', ${String(stamp)}::text, true))`;
 }
 
 /** Runs an INSERT of one row. Returns false if its key is taken. */
