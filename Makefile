@@ -407,6 +407,7 @@ clean: ## Remove everything that make created
 	rm -rf .venv build dist tallymq.egg-info .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 	rm -rf clients/java/{.,core,starter}/target tests/clients/java/*/target tests/proto/java/target
 	rm -rf examples/go/bank examples/java/target examples/spring/target clients/node/{node_modules,dist,build,*/generated} tests/examples/schema_tools/node_modules
+	rm -rf tests/clients/node/prisma8/node_modules
 	rm -rf tests/rocketmq/java/target tests/rocketmq/remoting/*/target tests/rocketmq/node/node_modules benchmarks/rocketmq/*/target
 	find $(OURS) -name __pycache__ -type d -prune -exec rm -rf {} +
 

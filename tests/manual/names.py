@@ -17,6 +17,7 @@ from docs.site.stage import MODULE_ROW, REFERENCE
 from tallymq.cli.program import root
 from tallymq.service.__main__ import parsers
 from tallymq.service.config.loading import SETTINGS
+from tests.clients.node import test_options
 from tests.support.paths import ROOT
 from tests.support.project_files import files
 
@@ -89,6 +90,10 @@ def java() -> set[str]:
     }
 
 
+def nodejs() -> set[str]:
+    return {option for section in test_options.SOURCES for option in test_options.declared(section)}
+
+
 def spring(record: str) -> set[str]:
     """Return the properties of one record of TallyProperties.java, and of the records in it."""
     text = re.sub(r"/\*.*?\*/", "", (STARTER / "TallyProperties.java").read_text("utf-8"), flags=re.DOTALL)
@@ -124,6 +129,7 @@ def in_markdown() -> Names:
         "docs/guides/go-options": go(),
         "docs/guides/java-options": java(),
         "docs/guides/java": spring("TallyProperties") | spring("Topic"),
+        "docs/guides/node-options": nodejs(),
         "docs/variables": variables(),
     }
     return command_line() | server() | frameworks() | libraries

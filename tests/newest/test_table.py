@@ -58,7 +58,7 @@ def nodejs_pins():
         "Node.js": (find(".ci/install-node", "^oldest="), CONDA["nodejs"]),
         "NestJS": (find("tests/clients/node/test_package.py", r'"release", \["'), PINS["npm"]["@nestjs/core"]),
         "Kysely": (find("clients/node/package.json", "npm:kysely@"), PINS["npm"]["kysely"]),
-        "Prisma": (usual["prisma"], usual["prisma"]),
+        "Prisma": (usual["prisma"], find("tests/clients/node/prisma8/package.json", 'orm-postgres": "')),
         **{name: (usual[package], PINS["npm"][package]) for name, package in NPM_PACKAGES.items()},
     }
 

@@ -5,6 +5,7 @@ export { kyselyAdapter } from "./adapters/kysely.js";
 export { mysql2Adapter } from "./adapters/mysql2.js";
 export { pgAdapter } from "./adapters/pg.js";
 export { prismaAdapter } from "./adapters/prisma.js";
+export { prisma8Adapter } from "./adapters/prisma8.js";
 export { sequelizeAdapter } from "./adapters/sequelize.js";
 export { typeormAdapter } from "./adapters/typeorm.js";
 export { noDatabase } from "./common/no-database.js";

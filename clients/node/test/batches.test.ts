@@ -79,7 +79,7 @@ test("the mode test shows what a handler's publishAll has sent to each topic", a
 for (const stack of STACKS) {
   test(`publishAll writes the relay's rows in order and in few statements with ${stack}`, async (t) => {
     const service = await Service.start(t, stack, RELAY);
-    const fullParts = stack === "prisma" ? 1 : 0;
+    const fullParts = stack.startsWith("prisma") ? 1 : 0;
     const labels = [...labelsUpTo(fullParts * 1_000 + 12), "梅'?😀".repeat(40_000)];
     await service.transaction(async (tx) => {
       const query = t.mock.method(service.stack.adapter, "query");

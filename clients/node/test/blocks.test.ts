@@ -1,7 +1,7 @@
 // The wait for rows that another session holds, on each adapter. The conformance suite has the rest.
 import assert from "node:assert/strict";
 import { after, before, type TestContext, test } from "node:test";
-import { open, run, STACKS, VARIANTS } from "./stacks.js";
+import { open, PRISMA_8, run, STACKS, VARIANTS } from "./stacks.js";
 import { Starter } from "./starter.js";
 import { DATABASE_URL, IS_POSTGRES, latch, Service, waitFor } from "./support.js";
 
@@ -123,7 +123,7 @@ test("a blocked barrier delays its command, and declines nothing", { concurrency
 
 // The conformance suite tries the plain drivers. Of the ORMs, Prisma accepts the fewest types of columns.
 test("health and the log name the blocking session until it ends", async (t) => {
-  const { service, session, release } = await startBlocked(t, "prisma");
+  const { service, session, release } = await startBlocked(t, PRISMA_8 ? "prisma8" : "prisma");
   const { tally } = service;
   const cure = IS_POSTGRES ? `SELECT pg_terminate_backend(${session})` : `KILL ${session}`;
   await waitFor("the warning", () => service.logs.join().includes(cure));

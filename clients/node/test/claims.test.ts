@@ -52,7 +52,7 @@ for (const stack of IS_POSTGRES ? [...STACKS, "postgresJs3"] : STACKS) {
     const usual = own.filter(([, { text }]) => !text.includes("@tallymq_wait"));
     const count = usual.findIndex(([, { text }]) => text.includes(last)) + 1;
     // With the handler's statement, and without BEGIN and COMMIT.
-    const wantedOnPostgres = stack === "prisma" ? 5 : 4;
+    const wantedOnPostgres = stack.startsWith("prisma") ? 5 : 4;
     assert.equal(count, IS_POSTGRES ? wantedOnPostgres : 7);
 
     await service.sql(insertToken(service, "queue 0", HIGH_TOKEN));

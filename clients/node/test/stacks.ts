@@ -1,4 +1,5 @@
 // Each driver and ORM as an application sets it up. They are loaded on demand, because all of them take a second.
+import assert from "node:assert/strict";
 import {
   type Adapter,
   drizzleAdapter,
@@ -6,14 +7,19 @@ import {
   kyselyAdapter,
   mysql2Adapter,
   pgAdapter,
+  prisma8Adapter,
   prismaAdapter,
   sequelizeAdapter,
   typeormAdapter,
 } from "tallymq";
 
-export const STACKS = ["driver", "drizzle", "knex", "kysely", "prisma", "sequelize", "typeorm"] as const;
+/** Prisma 8 needs a newer Node.js, so it has its own project. This is the path of that project's module. */
+export const PRISMA_8 = process.env.TEST_PRISMA_8;
+export const STACKS = PRISMA_8
+  ? ["prisma8"]
+  : ["driver", "drizzle", "knex", "kysely", "prisma", "sequelize", "typeorm"];
 /** Further set-ups on PostgreSQL, each with a fault that its adapter must cover. */
-export const VARIANTS = ["drizzleWithoutOnClient", "postgresJs3", "oldKysely"] as const;
+export const VARIANTS = PRISMA_8 ? [] : ["drizzleWithoutOnClient", "postgresJs3", "oldKysely"];
 
 /** `Tx` is hidden, so that one test serves all. */
 export interface Stack {
@@ -28,7 +34,7 @@ export interface Stack {
 /** Takes a URL that begins with `postgresql:` or `mysql:`. */
 export function open(name: string, url: string, poolSize = 10): Promise<Stack> {
   const variants = { drizzleWithoutOnClient, postgresJs3, oldKysely };
-  const opener = { driver, drizzle, knex, kysely, prisma, sequelize, typeorm, ...variants }[name];
+  const opener = { driver, drizzle, knex, kysely, prisma, prisma8, sequelize, typeorm, ...variants }[name];
   if (!opener) throw new Error(`There is no stack ${name}.`);
   return opener(url, poolSize);
 }
@@ -41,6 +47,19 @@ export async function run(stack: Stack, tx: unknown, text: string): Promise<Reco
 
 function stackOf<Tx>(adapter: Adapter<Tx>, pool: unknown, close: () => Promise<unknown>): Stack {
   return { adapter, pool, close };
+}
+
+/** Only Prisma 8 needs the declared columns, and only the soak runs it. So the usual tests check them here. */
+function checkingColumns<Tx>(adapter: Adapter<Tx>): Adapter<Tx> {
+  return {
+    ...adapter,
+    async query(tx, statement) {
+      const rows = await adapter.query(tx, statement);
+      const [first] = statement.columns?.length ? (rows as object[]) : [];
+      if (first) assert.deepEqual(Object.keys(first), statement.columns);
+      return rows;
+    },
+  };
 }
 
 const nest: Stack["nest"] = (tx, work) => (tx as { transaction(run: typeof work): Promise<unknown> }).transaction(work);
@@ -60,7 +79,7 @@ async function mysqlPool(uri: string, connectionLimit: number) {
 async function driver(url: string, size: number): Promise<Stack> {
   if (isPostgres(url)) {
     const pool = await pgPool(url, size);
-    return stackOf(pgAdapter(pool), pool, () => pool.end());
+    return stackOf(checkingColumns(pgAdapter(pool)), pool, () => pool.end());
   }
   const pool = await mysqlPool(url, size);
   return stackOf(mysql2Adapter(pool), pool, () => pool.end());
@@ -144,6 +163,22 @@ async function prisma(url: string, size: number): Promise<Stack> {
   };
   const client = new PrismaClient({ adapter: new PrismaMariaDb(pool, { useTextProtocol: true }) });
   return stackOf(prismaAdapter(client), client, () => client.$disconnect());
+}
+
+export async function prisma8(url: string, size: number, timeoutMs?: number): Promise<Stack> {
+  const db = (await import(PRISMA_8 as string)).connect(url, size, timeoutMs);
+  const adapter = prisma8Adapter<typeof db>(db);
+  const query: typeof adapter.query = async (tx, statement) => {
+    if ("columns" in statement) return adapter.query(tx, statement);
+    // The tests' own statements declare no columns. Prisma returns all of them for a plan that only counts rows.
+    return await tx.query(
+      tx.raw
+        .sql(statement.strings, ...statement.values)
+        .affectedCount()
+        .build(),
+    );
+  };
+  return { ...stackOf({ ...adapter, query }, db, () => db.close()), nest };
 }
 
 async function typeorm(url: string, poolSize: number): Promise<Stack> {

@@ -7,6 +7,11 @@ export interface Statement {
   /** The SQL between the parameters, for an ORM's `sql` tag. */
   readonly strings: TemplateStringsArray;
   readonly values: string[];
+  /**
+   * The result's columns, for a library that wants them declared. All are text, and may be NULL. The list is empty if
+   * only the number of rows matters, and missing if the result does not.
+   */
+  readonly columns?: readonly string[] | undefined;
 }
 
 /** The levels of the client's own transactions. */

@@ -1,7 +1,8 @@
+import { check } from "../common/settings.js";
 import { TallyError } from "../errors.js";
 import type { Adapter } from "./adapter.js";
 
-const LEVELS = { "read committed": "ReadCommitted", "read uncommitted": "ReadUncommitted" } as const;
+export const LEVELS = { "read committed": "ReadCommitted", "read uncommitted": "ReadUncommitted" } as const;
 /** Prisma's defaults, 2 s for a connection and 5 s for a transaction, would fail a handler on a busy day. */
 const LIMITS = { maxWait: 30_000, timeout: 3_600_000 };
 const SKIPS_MAX = 8;
@@ -13,10 +14,12 @@ interface Client<Tx> {
   ): Promise<unknown>;
 }
 
-/** Adapts a `PrismaClient`. A transaction is the argument of `$transaction`'s callback. */
+/** Adapts a `PrismaClient`, up to Prisma 7. A transaction is the argument of `$transaction`'s callback. */
 export function prismaAdapter<Tx extends { $queryRawUnsafe(text: string, ...values: string[]): PromiseLike<unknown> }>(
   prisma: Client<Tx>,
 ): Adapter<Tx> {
+  const { $transaction, raw } = Object(prisma);
+  check(Boolean($transaction || !raw?.sql), "This is a client of Prisma 8. Use `prisma8Adapter(db)`.");
   return {
     discardsBy: "termination",
     async query(tx, { text, values }) {

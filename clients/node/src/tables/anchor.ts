@@ -161,8 +161,8 @@ export function setAnchors(ids: Fragment): Fragment {
 /** Returns those of PostgreSQL's transaction ids whose transactions are still open. */
 export async function selectOpen(db: Session, transactionKeys: readonly string[]): Promise<Set<string>> {
   // pg_xact_status would fail for an id that the server has not reached, as after a failover.
-  const open = await db.column(sql`
+  const query = sql`
     SELECT id FROM unnest(string_to_array(${transactionKeys.join()}::text, ',')) AS id
-    WHERE NOT pg_visible_in_snapshot(id::xid8, pg_current_snapshot())`);
-  return new Set(open);
+    WHERE NOT pg_visible_in_snapshot(id::xid8, pg_current_snapshot())`;
+  return new Set(await db.column(query, "id"));
 }

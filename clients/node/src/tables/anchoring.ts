@@ -54,7 +54,8 @@ export class Anchoring {
     // Only a transaction's first publish adds its id. The suffix keeps a later one from restoring an undone anchor.
     const offered = `${this.#prefix}${this.#count++}.`;
     const added = sql`CASE WHEN strpos(${ANCHORS}, ${this.#prefix}::text) > 0 THEN '' ELSE ${offered}::text END`;
-    const row = await this.db.locate(sql`${keys}, ${setAnchors(sql`concat(${ANCHORS}, ${added})`)} AS c`);
+    const anchors = setAnchors(sql`concat(${ANCHORS}, ${added})`);
+    const row = await this.db.locate(sql`${keys}, ${anchors} AS c`, ["a", "b", "c"]);
     if (!row) throw new NoTransaction();
     const [transaction = "", identity = "", ids = ""] = row;
     const start = ids.indexOf(this.#prefix);
@@ -65,7 +66,7 @@ export class Anchoring {
   async #locateOnMysql(keys: Fragment): Promise<Position> {
     const index = Math.min(this.#count++, SAVEPOINT_INDEX_MAX);
     const savepoint = new Fragment([`SAVEPOINT tallymq_publish_${this.#number}_${index}`]);
-    const [, row] = await Promise.all([this.db.run(savepoint), this.db.row(sql`SELECT ${keys}`)]);
+    const [, row] = await Promise.all([this.db.run(savepoint), this.db.row(sql`SELECT ${keys}`, ["a", "b"])]);
     const [connection = "", identity = ""] = row;
     const key = `${identity} ${connection}`;
     const anchor = async () => {

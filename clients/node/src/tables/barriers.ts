@@ -26,7 +26,7 @@ export class Barriers {
     const query = sql`
       WITH inserted AS (${into} SELECT ${values} WHERE ${wait.bound} IS NOT NULL ON CONFLICT DO NOTHING RETURNING 1)
       SELECT count(*)::text AS a, ${wait.restore} AS b FROM inserted`;
-    const [count] = await wait.run(db, () => db.row(query));
+    const [count] = await wait.run(db, () => db.row(query, ["a", "b"]));
     return count === "1";
   }
 
@@ -38,7 +38,8 @@ export class Barriers {
         WITH locked AS (${select} AND ${wait.bound} IS NOT NULL FOR UPDATE)
         SELECT max(state) AS a, max(detail) AS b, ${wait.restore} AS c FROM locked`
       : sql`${select} FOR UPDATE`;
-    const [state, detail = ""] = await wait.run(db, (bounded) => bounded.row(query));
+    const columns = db.isPostgres ? ["a", "b", "c"] : ["state", "detail"];
+    const [state, detail = ""] = await wait.run(db, (bounded) => bounded.row(query, columns));
     if (state) return { state, detail };
     await requireVisibleRows(db, "tallymq_barrier");
     return undefined;
@@ -49,6 +50,7 @@ export class Barriers {
     const isOwn = db.isPostgres ? sql`(xmin = pg_current_xact_id_if_assigned()::xid)::text` : sql`'false'`;
     const [state = "", own] = await db.row(
       sql`SELECT state, ${isOwn} AS a FROM tallymq_barrier WHERE step_id = ${step}`,
+      ["state", "a"],
     );
     return { state, isOwnWrite: own === "true" };
   }
@@ -64,7 +66,7 @@ export class Barriers {
   /** Returns the text before which the group's step ids may have been pruned. */
   async watermark(db: Session): Promise<string> {
     const id = `pruned-${createHash("sha256").update(this.group).digest("hex").slice(0, 32)}`;
-    const [watermark = ""] = await db.row(sql`SELECT state FROM tallymq_barrier WHERE step_id = ${id}`);
+    const [watermark = ""] = await db.row(sql`SELECT state FROM tallymq_barrier WHERE step_id = ${id}`, ["state"]);
     // A pruner stores a horizon before any watermark.
     const mayBeHidden = sql`
       SELECT 1 FROM tallymq_pruned WHERE consumer_group = ${this.group} AND row_security_active('tallymq_barrier')`;

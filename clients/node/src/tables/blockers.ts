@@ -11,19 +11,21 @@ const MYSQL_SESSIONS =
 /** Returns the ids of the sessions that block a statement now, and do not wait themselves. MySQL needs PROCESS. */
 export function selectBlockers(db: Session, isMariaDb: boolean): Promise<string[]> {
   if (db.isPostgres) {
-    return db.column(sql`
+    const query = sql`
       SELECT DISTINCT blocker::text FROM pg_stat_activity, unnest(pg_blocking_pids(pid)) AS blocker
       WHERE datname = current_database() AND wait_event_type = 'Lock' AND query ~ ${OWN_TABLES}
-        AND blocker <> 0 AND cardinality(pg_blocking_pids(blocker)) = 0`);
+        AND blocker <> 0 AND cardinality(pg_blocking_pids(blocker)) = 0`;
+    return db.column(query, "blocker");
   }
   const waits = isMariaDb ? sql`information_schema.innodb_lock_waits` : sql`performance_schema.data_lock_waits`;
   const id = new Fragment([isMariaDb ? "trx_id" : "engine_transaction_id"]);
-  return db.column(sql`
+  const query = sql`
     SELECT DISTINCT ${db.text(sql`holder.trx_mysql_thread_id`)} AS a FROM ${waits} AS waits
     JOIN information_schema.innodb_trx AS waiter ON waiter.trx_id = waits.requesting_${id}
     JOIN information_schema.innodb_trx AS holder ON holder.trx_id = waits.blocking_${id}
     JOIN information_schema.processlist AS sessions ON sessions.id = waiter.trx_mysql_thread_id
-    WHERE sessions.db = DATABASE() AND holder.trx_state <> 'LOCK WAIT' AND waiter.trx_query REGEXP ${OWN_TABLES}`);
+    WHERE sessions.db = DATABASE() AND holder.trx_state <> 'LOCK WAIT' AND waiter.trx_query REGEXP ${OWN_TABLES}`;
+  return db.column(query, "a");
 }
 
 /** Tells an operator how to end the blocking sessions, or else how to find them. */

@@ -30,7 +30,7 @@ export class Database<Tx> {
   /** Asks the database for its kind. */
   static async open<Tx>(adapter: Adapter<Tx>): Promise<Database<Tx>> {
     const kind = sql`SELECT version() AS a, CONCAT(0 /*M! + 1 */) AS b`;
-    const [version = "", isMariaDb] = await new Database(adapter, false).transaction((db) => db.row(kind));
+    const [version = "", isMariaDb] = await new Database(adapter, false).transaction((db) => db.row(kind, ["a", "b"]));
     const isPostgres = version.startsWith("PostgreSQL");
     check(isPostgres || /^\d/.test(version), `TallyMQ needs PostgreSQL, MySQL or MariaDB, not ${version}.`);
     const database = new Database(adapter, isPostgres, false, isMariaDb === "1");
@@ -90,6 +90,7 @@ export class Database<Tx> {
       }
       const [readOnly = "", timeout] = await db.row(
         sql`SELECT CAST(@@read_only AS CHAR) AS a, CAST(@@innodb_lock_wait_timeout AS CHAR) AS b`,
+        ["a", "b"],
       );
       // An administrator could write a fence row to a replica.
       if (isOn(readOnly)) throw new ReadOnlyServer();

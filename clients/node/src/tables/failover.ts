@@ -97,7 +97,7 @@ async function restartHelps(db: Session): Promise<boolean> {
 /** Asks MySQL whether it accepts no writes. It can become read-only under an open transaction; PostgreSQL cannot. */
 export async function isServerReadOnly(db: Session): Promise<boolean> {
   if (db.isPostgres) return false;
-  const [setting = ""] = await db.row(sql`SELECT CAST(@@read_only AS CHAR) AS a`);
+  const [setting = ""] = await db.row(sql`SELECT CAST(@@read_only AS CHAR) AS a`, ["a"]);
   return isOn(setting);
 }
 

@@ -34,6 +34,7 @@ export async function identify(db: Session): Promise<Identity> {
         ? sql`SELECT ${identityKey(db)} AS a, current_database() || '.' || relnamespace::regnamespace::text AS b,
           ${POSTGRES_START}::text AS c, ${stamp} AS d FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass`
         : sql`SELECT ${identityKey(db)} AS a, DATABASE() AS b`,
+      db.isPostgres ? ["a", "b", "c", "d"] : ["a", "b"],
     ),
   );
   const server = db.isPostgres ? start : await mysqlServer(db);
@@ -70,13 +71,14 @@ export async function succeeds(db: Session, own: string, named: string, prepared
 
 /** The members of a multi-primary cluster count as one server. */
 async function mysqlServer(db: Session): Promise<string> {
-  const rows = await db.rows(sql`
+  const query = sql`
     SHOW GLOBAL VARIABLES WHERE Variable_name IN ('hostname', 'port', 'server_uuid', 'server_uid', 'wsrep_on',
-      'group_replication_single_primary_mode', 'group_replication_group_name')`);
-  const variables: Record<string, string | undefined> = Object.fromEntries(rows);
+      'group_replication_single_primary_mode', 'group_replication_group_name')`;
+  const columns = ["Variable_name", "Value"];
+  const variables: Record<string, string | undefined> = Object.fromEntries(await db.rows(query, columns));
   let cluster: string | undefined;
   if (variables.wsrep_on === "ON") {
-    [, cluster] = await db.row(sql`SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'`);
+    [, cluster] = await db.row(sql`SHOW GLOBAL STATUS LIKE 'wsrep_cluster_state_uuid'`, columns);
   } else if (variables.group_replication_single_primary_mode === "OFF") {
     cluster = variables.group_replication_group_name;
   }

@@ -104,7 +104,7 @@ export class InboxTables {
     await requireVisibleRows(db, "tallymq_pruned");
     const lock = isLocking && !db.isPostgres ? sql`LOCK IN SHARE MODE` : sql``;
     const columns = sql`${db.text(sql`queue`)} AS a, ${db.text(sql`before_ms`)} AS b`;
-    const rows = await db.rows(sql`SELECT ${columns} FROM tallymq_pruned WHERE ${this.#own()} ${lock}`);
+    const rows = await db.rows(sql`SELECT ${columns} FROM tallymq_pruned WHERE ${this.#own()} ${lock}`, ["a", "b"]);
     return new Map(rows.map(([queue, beforeMs]) => [Number(queue), Number(beforeMs)]));
   }
 
@@ -114,11 +114,13 @@ export class InboxTables {
     // The count needs all inbox rows, so they are locked before the key's row.
     const ifAllAreNew = sql`WHERE (SELECT count(*) FROM claimed) = ${db.number(rows.length)}`;
     if (!message.keyHash) {
-      const [key] = await db.row(sql`${insert} SELECT ${transactionKey(db)} AS a, ${wait.restore} AS b ${ifAllAreNew}`);
+      const query = sql`${insert} SELECT ${transactionKey(db)} AS a, ${wait.restore} AS b ${ifAllAreNew}`;
+      const [key] = await db.row(query, ["a", "b"]);
       return key ? { transactionKey: key } : undefined;
     }
     const [row] = await db.rows(
       sql`${insert} ${this.#upsertKey(db, message, ifAllAreNew)} RETURNING ${keyColumns(db)}, ${wait.restore} AS d`,
+      ["a", "b", "c", "d"],
     );
     return row && claimOfKey(db, row);
   }
@@ -133,6 +135,7 @@ export class InboxTables {
     await this.lockKey(db, message);
     const row = await db.row(
       sql`SELECT ${keyColumns(db)} FROM tallymq_turn WHERE ${this.#own()} AND turn = ${message.keyHash} FOR UPDATE`,
+      ["a", "b", "c"],
     );
     return claimOfKey(db, row);
   }

@@ -17,7 +17,7 @@ export async function mark(db: Session, following?: Fragment): Promise<void> {
 }
 
 export async function selectTransactionKey(db: Session): Promise<string> {
-  const [key = ""] = await db.row(sql`SELECT ${transactionKey(db)} AS a`);
+  const [key = ""] = await db.row(sql`SELECT ${transactionKey(db)} AS a`, ["a"]);
   return key;
 }
 

@@ -4,7 +4,8 @@ import { join, randomId, type Session, sql } from "./sql.js";
 
 /** Returns the ids that have a marker, as the transaction's isolation shows them. It waits for no lock. */
 export async function selectMarkers(db: Session, ids: readonly string[]): Promise<Set<string>> {
-  return new Set(await db.column(sql`SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN (${db.ids(ids)})`));
+  const query = sql`SELECT txn_id FROM tallymq_txn WHERE state = 1 AND txn_id IN (${db.ids(ids)})`;
+  return new Set(await db.column(query, "txn_id"));
 }
 
 /** Returns the ids that have a committed marker. The result counts only once this transaction has committed. */
@@ -24,6 +25,7 @@ export async function fence(db: Session, ids: readonly string[]): Promise<Map<st
   await awaitReplicaAtCommit(db);
   const rows = await db.rows(
     sql`SELECT txn_id, ${db.text(sql`state`)} AS a FROM tallymq_txn WHERE txn_id IN (${db.ids(ids)})`,
+    ["txn_id", "a"],
   );
   return new Map(rows.map(([id = "", state]) => [id, state === "1"]));
 }

@@ -45,6 +45,7 @@ async function pendingStatements(db: Session): Promise<string[]> {
     db.isPostgres
       ? sql`SELECT relname::text FROM pg_class WHERE relname ~ '^tallymq_' AND pg_table_is_visible(oid)`
       : sql`SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()`,
+    db.isPostgres ? "relname" : "table_name",
   );
   const statements = db.isPostgres ? schema.postgresql : schema.mysql;
   return statements.filter((statement) => !present.includes(CREATED_NAME.exec(statement)?.[1] ?? ""));

@@ -65,9 +65,10 @@ export class Session {
     this.#query = query;
   }
 
-  async run(query: Fragment): Promise<unknown> {
+  /** @param columns - see `Statement.columns` */
+  async run(query: Fragment, columns?: readonly string[]): Promise<unknown> {
     const queue = this.findQueue();
-    return await (queue ? queue.run(() => this.#send(query)) : this.#send(query));
+    return await (queue ? queue.run(() => this.#send(query, columns)) : this.#send(query, columns));
   }
 
   /** Runs a later statement of a publish. It must use the given session, and on PostgreSQL evaluate `stamp`, a text. */
@@ -77,12 +78,13 @@ export class Session {
   }
 
   /** Selects the columns as the first statement of a publish. Returns undefined if a rollback has overtaken it. */
-  async locate(columns: Fragment): Promise<string[] | undefined> {
+  async locate(columns: Fragment, names: readonly string[]): Promise<string[] | undefined> {
     const queue = this.findQueue();
-    if (!queue) return this.row(sql`SELECT ${columns}`);
+    if (!queue) return this.row(sql`SELECT ${columns}`, names);
     return queue.locate(async (stamp) => {
       const [found, , ...result] = await this.#unqueued().row(
         sql`SELECT current_setting('tallymq.stamp', true) AS found, ${storeStamp(stamp)} AS stored, ${columns}`,
+        ["found", "stored", ...names],
       );
       return { result, found: Number(found) };
     });
@@ -92,40 +94,45 @@ export class Session {
     return new Session(this.#query, this.isPostgres);
   }
 
-  #send({ strings, values }: Fragment): Promise<unknown> {
+  #send({ strings, values }: Fragment, columns: Statement["columns"]): Promise<unknown> {
     return this.#query({
       text: strings.reduce((text, next, place) => `${text}${this.isPostgres ? `$${place}` : "?"}${next}`),
       strings: Object.assign([...strings], { raw: strings }),
       values: [...values],
+      columns,
     });
   }
 
   /** Returns the same transaction, with this text before each statement. The text must have no parameters. */
   withPrefix(prefix: Fragment): Session {
     const head = prefix.strings.join("");
-    return new Session(({ text, strings: [first, ...rest], values }) => {
+    return new Session(({ text, strings: [first, ...rest], ...others }) => {
       const strings = [head + first, ...rest];
-      return this.#query({ text: head + text, strings: Object.assign([...strings], { raw: strings }), values });
+      return this.#query({ ...others, text: head + text, strings: Object.assign([...strings], { raw: strings }) });
     }, this.isPostgres);
   }
 
-  /** Returns each row's columns in order, with NULL as an empty string. The columns need distinct names. */
-  async rows(query: Fragment): Promise<string[][]> {
-    const rows = (await this.run(query)) as object[];
+  /**
+   * Returns each row's columns in order, with NULL as an empty string.
+   *
+   * @param columns - the names of all columns. Rows are read by position, because a plugin of the ORM may rename them.
+   */
+  async rows(query: Fragment, columns: readonly string[]): Promise<string[][]> {
+    const rows = (await this.run(query, columns)) as object[];
     return rows.map((row) => Object.values(row).map(textOf));
   }
 
   /** Returns the first row, or an empty list. */
-  async row(query: Fragment): Promise<string[]> {
-    return (await this.rows(query))[0] ?? [];
+  async row(query: Fragment, columns: readonly string[]): Promise<string[]> {
+    return (await this.rows(query, columns))[0] ?? [];
   }
 
-  async column(query: Fragment): Promise<string[]> {
-    return (await this.rows(query)).map(([value = ""]) => value);
+  async column(query: Fragment, name: string): Promise<string[]> {
+    return (await this.rows(query, [name])).map(([value = ""]) => value);
   }
 
   async exists(query: Fragment): Promise<boolean> {
-    return (await this.rows(query)).length > 0;
+    return (await this.rows(query, [])).length > 0;
   }
 
   /** The database's time in Unix milliseconds. */

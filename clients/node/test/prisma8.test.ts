@@ -1,0 +1,38 @@
+// What only Prisma 8 has. tests/clients/node/test_prisma8.py also runs the other suites on it.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { prisma8Adapter, prismaAdapter } from "tallymq";
+import { prisma8 } from "./stacks.js";
+import { DATABASE_URL, Service } from "./support.js";
+
+test("each of the two adapters names the other for its client", async (t) => {
+  const old = await Service.create(t, "prisma");
+  const current = await Service.create(t, "prisma8");
+  assert.throws(() => prismaAdapter(current.stack.pool as never), /Use `prisma8Adapter\(db\)`/);
+  assert.throws(() => prisma8Adapter(old.stack.pool as never), /use `prismaAdapter`/);
+});
+
+test("the application's transaction timeout does not end a handler", async (t) => {
+  const impatient = await prisma8(DATABASE_URL, 10, 1);
+  const service = await Service.start(t, "prisma8", { database: impatient.adapter });
+  t.after(() => impatient.close());
+  await service.tally.send(service.topic, "a", { key: "k" });
+  await service.received(async ({ attempt }, tx) => {
+    await service.sql("SELECT pg_sleep(0.05)::text", tx);
+    await service.write(tx, `attempt ${attempt}`);
+  });
+  assert.deepEqual(await service.rows(), ["attempt 1"]);
+});
+
+test("a publish through the outer transaction of a savepoint throws, and sends nothing", async (t) => {
+  const service = await Service.start(t, "prisma8");
+  const transaction = service.transaction((tx) =>
+    service.savepoint(tx, async (inner) => {
+      await service.write(inner, "a");
+      await service.publish(tx, "a");
+    }),
+  );
+  await assert.rejects(transaction, /Savepoint .* is open/);
+  assert.deepEqual(await service.received(), []);
+  assert.deepEqual(await service.rows(), []);
+});
