@@ -413,7 +413,8 @@ for (const stack of IS_POSTGRES ? [...STACKS, ...VARIANTS] : STACKS) {
         await begun;
         await postpone();
       });
-      await assert.rejects(timedOut, /out of stock/);
+      // Inside a nested transaction, Prisma 8 gives the error as the cause of its own.
+      await assert.rejects(timedOut, (error) => inspect(error).includes("out of stock"));
     }
     await service.transaction(async (tx) => {
       resume();

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { prisma8Adapter, prismaAdapter } from "tallymq";
 import { prisma8 } from "./stacks.js";
-import { DATABASE_URL, Service } from "./support.js";
+import { DATABASE_URL, latch, Service } from "./support.js";
 
 test("each of the two adapters names the other for its client", async (t) => {
   const old = await Service.create(t, "prisma");
@@ -36,3 +36,23 @@ test("a publish through the outer transaction of a savepoint throws, and sends n
   assert.deepEqual(await service.received(), []);
   assert.deepEqual(await service.rows(), []);
 });
+
+for (const ending of ["returns", "throws"]) {
+  test(`a handler that ${ending} while its nested transaction runs uses an attempt, and commits nothing`, async (t) => {
+    const service = await Service.start(t, "prisma8");
+    const [ended, end] = latch();
+    t.after(end);
+    await service.tally.send(service.topic, "a", { key: "k" });
+    const attempts: number[] = [];
+    await service.received(async ({ attempt }, tx) => {
+      await service.write(tx, `attempt ${attempt}`);
+      if (attempts.push(attempt) > 1) return;
+      const [begun, begin] = latch();
+      const stay = () => Promise.all([begin(), ended]);
+      service.savepoint(tx, stay).catch(String);
+      await begun;
+      if (ending === "throws") throw new Error("out of stock");
+    });
+    assert.deepEqual(await service.rows(), ["attempt 2"]);
+  });
+}

@@ -12,6 +12,7 @@ const ENDED =
   "The handler has ended its transaction, or caught an SQL error that did. Some of its work may have committed " +
   "with or without the inbox row, so check that work before a redrive.";
 const ABORTED = "The handler has caught an SQL error that aborted its transaction. Run the statement in a savepoint.";
+const SUSPENDED = "The handler has returned while its nested transaction or write was still running. Await it.";
 
 /** The handler has ended its transaction, so a part of its work may have committed. */
 export class TransactionEnded extends Reject {}
@@ -76,6 +77,7 @@ export async function runHandler(
   }
   if (failure) return { error: failure.error, isConnectionLost: state === "lost" && !isTimedOut };
   if (state === "aborted") return { error: new Error(ABORTED), isConnectionLost: false };
+  if (state === "suspended") return { error: new Error(SUSPENDED), isConnectionLost: false };
   if (state === "lost") return { error: new Error("The connection to the database is lost."), isConnectionLost: true };
   return undefined;
 }

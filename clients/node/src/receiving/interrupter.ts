@@ -49,19 +49,14 @@ export class Interrupter<Tx> {
     const answer = unmark(db).finally(() => {
       isBusy = false;
     });
-    const cancel = async (other: Session) => {
-      // The right to cancel belongs to the role that has logged in, and not to one that SET ROLE has chosen.
-      if (other.isPostgres) await other.run(sql`SET LOCAL ROLE NONE`);
-      if (isBusy) await other.run(cancellation(other, transactionKey));
-    };
     const deadline = now() + INTERRUPT_MS_MAX;
+    const cancel = async (other: Session) => isBusy && other.run(cancellation(other, transactionKey));
     try {
-      while (!(await within(BUSY_AFTER_MS, answer))) {
-        check(now() < deadline, "The database or its pool has not answered in time.");
-        const cancelling = this.#scope.runInAsyncScope(() => this.database.transaction(cancel));
-        await within(deadline - now(), cancelling);
-      }
-      return await answer;
+      while (!(await within(BUSY_AFTER_MS, answer))) await this.#runBeside(cancel, deadline);
+      const state = await answer;
+      // Prisma then closes the connection, but the server would first finish a running statement.
+      if (state === "suspended") await this.#runBeside((other) => other.run(termination(transactionKey)), deadline);
+      return state;
     } catch (error) {
       // A cancellation may still wait for the pool. MySQL's names a connection, which may have another user by then.
       if (!db.isPostgres) isBusy = false;
@@ -70,11 +65,30 @@ export class Interrupter<Tx> {
       return "lost";
     }
   }
+
+  /** Runs the work on another connection, and waits for it until the deadline at most. */
+  async #runBeside(work: (other: Session) => Promise<unknown>, deadline: number): Promise<void> {
+    check(now() < deadline, "The database or its pool has not answered in time.");
+    const run = async (other: Session) => {
+      // The right to cancel belongs to the role that has logged in, and not to one that SET ROLE has chosen.
+      if (other.isPostgres) await other.run(sql`SET LOCAL ROLE NONE`);
+      await work(other);
+    };
+    const running = this.#scope.runInAsyncScope(() => this.database.transaction(run));
+    await within(deadline - now(), running);
+  }
 }
 
 /** A role needs no grant to cancel its own statements. */
 function cancellation(db: Session, transactionKey: string): Fragment {
   if (!db.isPostgres) return new Fragment([`KILL QUERY ${BigInt(transactionKey)}`]);
-  return sql`
-    SELECT pg_cancel_backend(pid)::text FROM pg_stat_activity WHERE backend_xid = ${transactionKey}::text::xid8::xid`;
+  return sql`SELECT pg_cancel_backend(pid)::text ${backendOf(transactionKey)}`;
+}
+
+function termination(transactionKey: string): Fragment {
+  return sql`SELECT pg_terminate_backend(pid)::text ${backendOf(transactionKey)}`;
+}
+
+function backendOf(transactionKey: string): Fragment {
+  return sql`FROM pg_stat_activity WHERE backend_xid = ${transactionKey}::text::xid8::xid`;
 }

@@ -18,6 +18,8 @@ export const isDuplicateKey = matcher(/^(23505|1062)$/);
 export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
 /** An earlier error has aborted PostgreSQL's transaction, which is still open. */
 export const isAborted = matcher(/^25P02$/);
+/** Prisma 8 refuses a statement, because a nested transaction is open. */
+export const isSuspended = matcher(/^RUNTIME\.TRANSACTION_SUSPENDED$/);
 /** A cursor or savepoint has ended with its transaction. */
 export const isMarkMissing = matcher(/^(34000|1305)$/);
 export const isSettingMissing = matcher(/^42704$/);

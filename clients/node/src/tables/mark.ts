@@ -1,11 +1,14 @@
 // A handler's transaction carries a mark that ends with it, because a COMMIT succeeds even after the handler has
 // committed, rolled back, or caught an error that aborted the transaction.
 import { NoTransaction, transactionKey } from "./anchor.js";
-import { isAborted, isMarkMissing } from "./failures.js";
+import { isAborted, isMarkMissing, isSuspended } from "./failures.js";
 import { type Fragment, type Session, sql, withLiterals } from "./sql.js";
 
-/** `aborted` is still open but cannot commit. `lost` means that the connection gave no answer. */
-export type TransactionState = "intact" | "aborted" | "ended" | "lost";
+/**
+ * `aborted` is still open but cannot commit. `suspended` means that the ORM takes no statement, because the handler is
+ * still in a nested transaction. `lost` means that the connection gave no answer.
+ */
+export type TransactionState = "intact" | "aborted" | "suspended" | "ended" | "lost";
 
 /** @param following - a statement for the same round trip, which needs `Database.joinsStatements` */
 export async function mark(db: Session, following?: Fragment): Promise<void> {
@@ -28,6 +31,7 @@ export async function unmark(db: Session): Promise<TransactionState> {
     return "intact";
   } catch (error) {
     if (isAborted(error)) return "aborted";
+    if (isSuspended(error)) return "suspended";
     return isMarkMissing(error) || error instanceof NoTransaction ? "ended" : "lost";
   }
 }
