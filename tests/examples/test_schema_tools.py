@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 from tallymq.databases import schema
+from tests.examples.own_schema import OUR_RELATIONS, OWN_SCHEMA, PAGE
 from tests.support import toolchains
 from tests.support.servers import Postgres
 
 TOOLS = Path(__file__).parent / "schema_tools"
-PAGE = (toolchains.ROOT / "docs/tables.md").read_text("utf-8")
 SETTINGS = dict(re.findall(r"`(\w+)\.config\.ts`[^`]*```ts\n(.*?)```", PAGE, re.DOTALL))
 SEQUENCES = "".join(f'export const {name} = pgSequence("{name}");' for name in re.findall(r"tallymq_\w+_seq", PAGE))
 PUSH = {"drizzle": ("node_modules/.bin/drizzle-kit", "push"), "prisma": ("node_modules/.bin/prisma", "db", "push")}
@@ -43,8 +43,6 @@ FILES = {
             name String?
         }""",
 }
-OWN_SCHEMA = re.search("```sql\n(CREATE SCHEMA.*?)```", PAGE, re.DOTALL)[1].replace("bank", "postgres")
-OUR_RELATIONS = "SELECT relname FROM pg_class WHERE starts_with(relname, 'tallymq_') ORDER BY 1"
 
 
 def test_the_settings_for_prisma_name_every_table():

@@ -17,7 +17,7 @@ from docs.site.stage import MODULE_ROW, REFERENCE
 from tallymq.cli.program import root
 from tallymq.service.__main__ import parsers
 from tallymq.service.config.loading import SETTINGS
-from tests.clients.node import test_options
+from tests.clients.node import options
 from tests.support.paths import ROOT
 from tests.support.project_files import files
 
@@ -91,7 +91,7 @@ def java() -> set[str]:
 
 
 def nodejs() -> set[str]:
-    return {option for section in test_options.SOURCES for option in test_options.declared(section)}
+    return {option for section in options.SOURCES for option in options.declared(section)}
 
 
 def spring(record: str) -> set[str]:

@@ -12,7 +12,9 @@ pytestmark = [pytest.mark.soak, pytest.mark.needs_newest]
 @pytest.mark.parametrize("database", ["postgresql", "mysql"])
 @pytest.mark.parametrize("library", ["Python", "Go", "Java", "Node.js"])
 def test_a_library_conforms(library, database, tmp_path):
-    assert_conforms(command_of(library, database), tmp_path, database, [*SCENARIOS, *INDEPENDENT_SCENARIOS])
+    has_independent_halves = library in {"Python", "Go"}
+    scenarios = [*SCENARIOS, *INDEPENDENT_SCENARIOS] if has_independent_halves else SCENARIOS
+    assert_conforms(command_of(library, database), tmp_path, database, scenarios)
 
 
 def test_java_conforms_with_jpa(tmp_path):

@@ -1,5 +1,6 @@
 """Which of the tests in clients/node/test run on a database, and how they find their servers."""
 
+from tests.support import nodejs, toolchains
 from tests.support.servers import Postgres
 
 SLOW_SUITES = ["blocks"]
@@ -14,3 +15,9 @@ def suites_for(server) -> list[str]:
 def addresses_of(cluster, server) -> dict[str, str]:
     url = server.url if isinstance(server, Postgres) else f"mysql://root@127.0.0.1:{server.port}/bank"
     return {"TEST_NODES": cluster.addresses, "TEST_DATABASE": url}
+
+
+def assert_node_tests_pass(name, cluster, server, **variables):
+    _, script = nodejs.program(f"{name}.test")
+    variables |= addresses_of(cluster, server)
+    assert "# fail 0" in toolchains.run(nodejs.PACKAGE, "node", "--test-reporter=tap", script, **variables)

@@ -2,12 +2,12 @@
 
 import json
 import os
-import re
 import subprocess
 
 import pytest
 
 from tallymq import Decline, Step, Tally
+from tests.clients.node.guide import block_with, compile_typescript
 from tests.support import nodejs, toolchains
 from tests.support.nodes import Cluster
 from tests.support.programs import program_path
@@ -16,10 +16,9 @@ from tests.support.waiting import DEADLINE_S, wait_for
 
 pytestmark = [pytest.mark.needs_npm, pytest.mark.needs_postgres]
 
-BLOCKS = re.findall(r"```[jt]s\n(.*?)```", (toolchains.ROOT / "docs/guides/node.md").read_text("utf-8"), re.DOTALL)
 PUBLIC_VALUES = (
     "Decline Postpone Reject RetryLater Tally TallyError drizzleAdapter knexAdapter kyselyAdapter mysql2Adapter"
-    " noDatabase pgAdapter prismaAdapter sequelizeAdapter typeormAdapter"
+    " noDatabase pgAdapter prisma8Adapter prismaAdapter sequelizeAdapter typeormAdapter"
 )
 # Sixteen callers want 1,600 of lilei's 1,000.
 CALLERS = """
@@ -69,16 +68,6 @@ async function serve() {
 }
 void test().then(serve);
 """
-
-
-def block_with(text):
-    (block,) = [block for block in BLOCKS if text in block]
-    return block
-
-
-def compile_typescript(folder, *sources):
-    options = ("--strict", "--skipLibCheck", "--module", "nodenext", "--target", "es2022", "--types", "node")
-    return toolchains.run(folder, "node", str(nodejs.PACKAGE / "node_modules/.bin/tsc"), *options, *sources)
 
 
 @pytest.fixture(scope="module")

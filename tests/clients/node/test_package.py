@@ -10,19 +10,13 @@ from tallymq import Tally
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.identity import identify
 from tallymq.admin import AccessKey
-from tests.clients.node.suites import SLOW_SUITES, addresses_of, suites_for
+from tests.clients.node.suites import SLOW_SUITES, addresses_of, assert_node_tests_pass, suites_for
 from tests.compatibility.releases import VERSION_0_6, export
 from tests.support import nodejs, toolchains
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
 from tests.support.servers import MariaDb, MySql, Postgres
 from tests.support.waiting import DEADLINE_S
-
-
-def assert_node_tests_pass(name, cluster, server, **variables):
-    _, script = nodejs.program(f"{name}.test")
-    variables |= addresses_of(cluster, server)
-    assert "# fail 0" in toolchains.run(nodejs.PACKAGE, "node", "--test-reporter=tap", script, **variables)
 
 
 @pytest.mark.needs_npm

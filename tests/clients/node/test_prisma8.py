@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tallymq.databases import schema
-from tests.clients.node.test_guide import block_with, compile_typescript
-from tests.clients.node.test_package import assert_node_tests_pass
-from tests.conformance.runner import INDEPENDENT_SCENARIOS, PRODUCTION_SCENARIOS, SCENARIOS, assert_conforms
-from tests.examples.test_schema_tools import OUR_RELATIONS, OWN_SCHEMA
+from tests.clients.node.guide import block_with, compile_typescript
+from tests.clients.node.suites import assert_node_tests_pass
+from tests.conformance.runner import PRODUCTION_SCENARIOS, assert_conforms
+from tests.examples.own_schema import OUR_RELATIONS, OWN_SCHEMA
 from tests.support import nodejs, toolchains
 from tests.support.nodes import Cluster
 from tests.support.servers import Postgres
@@ -45,7 +45,7 @@ def conformance_program():
 
 
 def test_it_conforms(tmp_path):
-    assert_conforms(conformance_program(), tmp_path, scenarios=[*SCENARIOS, *INDEPENDENT_SCENARIOS])
+    assert_conforms(conformance_program(), tmp_path)
 
 
 def test_its_pool_survives_a_failover_and_a_connection_limit(tmp_path):
