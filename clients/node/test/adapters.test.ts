@@ -5,7 +5,7 @@ import { describe, type TestContext, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 import { inspect } from "node:util";
 import type { Knex } from "knex";
-import type { PoolClient } from "pg";
+import type { Pool, PoolClient } from "pg";
 import {
   Decline,
   drizzleAdapter,
@@ -26,7 +26,7 @@ const fail = () => Promise.reject(new Error("out of stock"));
 const postpone = () => Promise.reject(new RetryLater("out of stock", 0));
 
 /** Finds the caller's transaction at each use, as `@InjectTransaction()` does. */
-function proxyOf(current: AsyncLocalStorage<object>): object {
+function proxyOf(current: Pick<AsyncLocalStorage<object>, "getStore">): object {
   return new Proxy(
     {},
     {
@@ -228,8 +228,8 @@ for (const stack of STACKS) {
         }
       };
       await service.transaction((tx) => overtake(tx, "sender"));
-      if (stack !== "drizzle") return assert.deepEqual(await service.received(), wanted);
-      // One stack is enough to show that a handler goes on too.
+      if (!["drizzle", "prisma8"].includes(stack)) return assert.deepEqual(await service.received(), wanted);
+      // A handler goes on too, whether the database or the ORM refuses the late statement.
       const attempts: number[] = [];
       const received: string[] = [];
       service.tally.handle(service.topic, async ({ payload, attempt }, tx) => {
@@ -352,6 +352,43 @@ if (IS_POSTGRES) {
       assert.deepEqual(await service.received(), ["later"]);
     });
   }
+
+  test("the publishes of Knex's outer and nested transaction share their connection's queue", async (t) => {
+    const service = await Service.start(t, "knex");
+    const overlaps = await recordOverlaps(t);
+    const publishAll = (tx: unknown, ...labels: string[]) =>
+      Promise.all(labels.map((each) => service.publish(tx, each)));
+    await service.transaction((tx) =>
+      service.savepoint(tx, (inner) => Promise.all([publishAll(tx, "a", "b"), publishAll(inner, "c", "d", "e")])),
+    );
+    assert.deepEqual(overlaps, []);
+    assert.deepEqual((await service.received()).sort(), ["a", "b", "c", "d", "e"]);
+  });
+
+  test("the publishes that a rollback leaves behind a proxy do not wait for the pool in their turn", async (t) => {
+    const service = await Service.start(t, "driver", { mode: "test" }, 2);
+    const pool = service.stack.pool as Pool;
+    const current = new AsyncLocalStorage<{ target: object }>();
+    const proxy = proxyOf({ getStore: () => current.getStore()?.target });
+    const transact = async (work: () => Promise<unknown>) => {
+      const client = await pool.connect();
+      const store: { target: object } = { target: client };
+      await client.query("BEGIN");
+      const [result] = await Promise.allSettled([current.run(store, work)]);
+      await client.query(result.status === "fulfilled" ? "COMMIT" : "ROLLBACK");
+      store.target = pool;
+      client.release();
+    };
+    const declined = () => Promise.all([...["1", "2", "3", "4"].map((each) => service.publish(proxy, each)), fail()]);
+    const accepted = () => service.publish(proxy, "sent");
+    const all = Promise.all([declined, declined, accepted, accepted].map(transact));
+    let hasEnded = false;
+    void all.then(() => {
+      hasEnded = true;
+    });
+    await waitFor("all transactions", () => hasEnded);
+    assert.equal((await service.tally.testing().published()).length, 2);
+  });
 
   test("a publish through a proxy does not wait for a blocked one of another transaction", async (t) => {
     const service = await Service.start(t);

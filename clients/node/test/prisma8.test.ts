@@ -1,6 +1,7 @@
 // What only Prisma 8 has. tests/clients/node/test_prisma8.py also runs the other suites on it.
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
 import { prisma8Adapter, prismaAdapter } from "tallymq";
 import { prisma8 } from "./stacks.js";
 import { DATABASE_URL, latch, Service } from "./support.js";
@@ -24,6 +25,28 @@ test("the application's transaction timeout does not end a handler", async (t) =
   assert.deepEqual(await service.rows(), ["attempt 1"]);
 });
 
+test("publishes wait in order for a savepoint beside them, such as that of a write with nested relations", async (t) => {
+  const service = await Service.start(t, "prisma8");
+  const slowWrite = (tx: unknown) => service.sql("SELECT pg_sleep(0.1)::text", tx);
+  const labels = Array.from({ length: 100 }, (_, index) => `${index}`);
+  await service.transaction(async (tx) => {
+    const branches = [service.savepoint(tx, slowWrite)];
+    // Some begin before the savepoint ends, and the others after it.
+    for (const label of labels) {
+      branches.push(service.publish(tx, label));
+      await setTimeout(2);
+    }
+    await Promise.all(branches);
+  });
+  assert.deepEqual(await service.received(), labels);
+});
+
+test("a part of the transaction is named as the mistake", async (t) => {
+  const service = await Service.start(t, "prisma8");
+  const transaction = service.transaction((tx) => service.publish((tx as { orm: unknown }).orm, "a"));
+  await assert.rejects(transaction, /not its `orm`/);
+});
+
 test("a publish through the outer transaction of a savepoint throws, and sends nothing", async (t) => {
   const service = await Service.start(t, "prisma8");
   const transaction = service.transaction((tx) =>
@@ -32,7 +55,7 @@ test("a publish through the outer transaction of a savepoint throws, and sends n
       await service.publish(tx, "a");
     }),
   );
-  await assert.rejects(transaction, /Savepoint .* is open/);
+  await assert.rejects(transaction, /publish through the nested transaction's own `tx`/);
   assert.deepEqual(await service.received(), []);
   assert.deepEqual(await service.rows(), []);
 });

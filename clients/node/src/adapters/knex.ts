@@ -1,4 +1,4 @@
-import { NoTransaction } from "../tables/anchor.js";
+import { NoTransaction } from "../tables/failures.js";
 import { type Adapter, type Isolation, poolSizeOf, runToEnd } from "./adapter.js";
 
 interface Knex<Trx> {
@@ -10,6 +10,7 @@ interface Transaction {
   raw(text: string, values: string[]): PromiseLike<unknown>;
   isCompleted?(): boolean;
   readonly client?: object;
+  readonly parentTransaction?: Transaction;
 }
 
 /** Adapts Knex on pg or mysql2. A transaction is the argument of `knex.transaction`'s callback, or its result. */
@@ -18,7 +19,7 @@ export function knexAdapter<Trx extends Transaction>(knex: Knex<Trx>): Adapter<T
     discardsBy: "termination",
     mayJoinStatements: true,
     poolSize: poolSizeOf(knex.client?.config?.pool?.max),
-    connectionOf: (trx) => trx.client,
+    connectionOf,
     async query(trx, { strings, values }) {
       // Knex's own refusal has no code, and would count as a lost connection.
       if (trx.isCompleted?.()) throw new NoTransaction();
@@ -28,4 +29,9 @@ export function knexAdapter<Trx extends Transaction>(knex: Knex<Trx>): Adapter<T
     },
     transaction: (work, isolationLevel) => runToEnd((run) => knex.transaction(run, { isolationLevel }), work),
   };
+}
+
+/** Each nested transaction has a client of its own, on its parent's connection. */
+function connectionOf({ client, parentTransaction }: Transaction): object | undefined {
+  return parentTransaction ? connectionOf(parentTransaction) : client;
 }

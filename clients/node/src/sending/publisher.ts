@@ -3,9 +3,9 @@ import { describe, type Problems } from "../common/problems.js";
 import { check } from "../common/settings.js";
 import { partsOf } from "../common/sizes.js";
 import { within } from "../common/time.js";
-import { type Anchor, type Derived, NoTransaction } from "../tables/anchor.js";
+import type { Anchor, Derived } from "../tables/anchor.js";
 import type { Database } from "../tables/database.js";
-import { explain, isAborted, isConflict } from "../tables/failures.js";
+import { explain, isAborted, isClosed, isConflict, NoTransaction } from "../tables/failures.js";
 import { type Batch, Batches } from "./batches.js";
 
 /** After this wait, a publish on MySQL asks whether the one before it belongs to an earlier transaction. */
@@ -143,5 +143,5 @@ async function outcomeOf({ batch, outcome }: Queued, { db }: Anchor): Promise<Fa
 
 /** Returns whether the application's own failure has undone the publish, so that the work around it may go on. */
 function isOvertaken(error: unknown): boolean {
-  return error instanceof NoTransaction || isAborted(error);
+  return error instanceof NoTransaction || isAborted(error) || isClosed(error);
 }

@@ -1,6 +1,5 @@
 import type { Outgoing } from "../common/encoding.js";
-import { TallyError } from "../errors.js";
-import { isSettingMissing } from "./failures.js";
+import { isSettingMissing, NoTransaction } from "./failures.js";
 import { deleteRows } from "./markers.js";
 import { type Fragment, join, type Session, sql } from "./sql.js";
 
@@ -10,17 +9,6 @@ const RELAY_COLUMNS = sql`topic, message_key, tag, headers, body_bytes, deliver_
 
 /** A message of a transaction. `derivedFrom` is empty outside a handler. */
 export type Derived = Outgoing & { readonly derivedFrom: string };
-
-/** A publish has no transaction, or a rollback has overtaken it. Either way, none of its work is left to commit. */
-export class NoTransaction extends TallyError {
-  constructor() {
-    super(
-      "`publish` needs an open transaction, but got a pool, a connection outside a transaction, or a transaction or " +
-        "savepoint that ended before `publish` was awaited. The message is not sent. To send without a transaction, " +
-        "use `send`.",
-    );
-  }
-}
 
 /** Returns the expression that tells an open transaction from all others: its id, or on MySQL its connection's. */
 export function transactionKey(db: Session): Fragment {

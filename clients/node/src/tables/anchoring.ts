@@ -1,6 +1,6 @@
 import { within } from "../common/time.js";
-import { ANCHORS, Anchor, doomWithoutAnchor, NoTransaction, setAnchors, transactionKey } from "./anchor.js";
-import { isMarkMissing } from "./failures.js";
+import { ANCHORS, Anchor, doomWithoutAnchor, setAnchors, transactionKey } from "./anchor.js";
+import { isMarkMissing, NoTransaction } from "./failures.js";
 import { identityKey } from "./identity.js";
 import { deleteRows, insertFences } from "./markers.js";
 import { Fragment, randomId, type Session, sql } from "./sql.js";

@@ -20,6 +20,8 @@ export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
 export const isAborted = matcher(/^25P02$/);
 /** Prisma 8 refuses a statement, because a nested transaction is open. */
 export const isSuspended = matcher(/^RUNTIME\.TRANSACTION_SUSPENDED$/);
+/** Prisma 8 refuses a statement, because its transaction or savepoint has ended. */
+export const isClosed = matcher(/^RUNTIME\.TRANSACTION_CLOSED$/);
 /** A cursor or savepoint has ended with its transaction. */
 export const isMarkMissing = matcher(/^(34000|1305)$/);
 export const isSettingMissing = matcher(/^42704$/);
@@ -32,6 +34,17 @@ export const isForbidden = matcher(/^(42501|1142|1143)$/);
 export class ReadOnlyServer extends TallyError {
   constructor() {
     super("The server is read-only, but the pool must reach the primary.");
+  }
+}
+
+/** A publish has no transaction, or a rollback has overtaken it. Either way, none of its work is left to commit. */
+export class NoTransaction extends TallyError {
+  constructor() {
+    super(
+      "`publish` needs an open transaction, but got a pool, a connection outside a transaction, or a transaction or " +
+        "savepoint that ended before `publish` was awaited. The message is not sent. To send without a transaction, " +
+        "use `send`.",
+    );
   }
 }
 

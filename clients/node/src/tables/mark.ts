@@ -1,7 +1,7 @@
 // A handler's transaction carries a mark that ends with it, because a COMMIT succeeds even after the handler has
 // committed, rolled back, or caught an error that aborted the transaction.
-import { NoTransaction, transactionKey } from "./anchor.js";
-import { isAborted, isMarkMissing, isSuspended } from "./failures.js";
+import { transactionKey } from "./anchor.js";
+import { isAborted, isMarkMissing, isSuspended, NoTransaction } from "./failures.js";
 import { type Fragment, type Session, sql, withLiterals } from "./sql.js";
 
 /**

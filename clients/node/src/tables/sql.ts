@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import type { Statement } from "../adapters/adapter.js";
-import { isDuplicateKey } from "./failures.js";
+import { isDuplicateKey, NoTransaction } from "./failures.js";
 import type { StatementQueue } from "./statement-queue.js";
 
 /** The most rows that one statement names. */
@@ -68,13 +68,14 @@ export class Session {
   /** @param columns - see `Statement.columns` */
   async run(query: Fragment, columns?: readonly string[]): Promise<unknown> {
     const queue = this.findQueue();
-    return await (queue ? queue.run(() => this.#send(query, columns)) : this.#send(query, columns));
+    return await (queue ? queue.run(() => this.#sessionOn(queue).#send(query, columns)) : this.#send(query, columns));
   }
 
   /** Runs a later statement of a publish. It must use the given session, and on PostgreSQL evaluate `stamp`, a text. */
   async stamped<T>(send: (db: Session, stamp: Fragment) => Promise<T>): Promise<T> {
     const queue = this.findQueue();
-    return await (queue ? queue.run((stamp) => send(this.#unqueued(), storeStamp(stamp))) : send(this, sql`''::text`));
+    if (!queue) return await send(this, sql`''::text`);
+    return await queue.run((stamp) => send(this.#sessionOn(queue), storeStamp(stamp)));
   }
 
   /** Selects the columns as the first statement of a publish. Returns undefined if a rollback has overtaken it. */
@@ -82,7 +83,7 @@ export class Session {
     const queue = this.findQueue();
     if (!queue) return this.row(sql`SELECT ${columns}`, names);
     return queue.locate(async (stamp) => {
-      const [found, , ...result] = await this.#unqueued().row(
+      const [found, , ...result] = await this.#sessionOn(queue).row(
         sql`SELECT current_setting('tallymq.stamp', true) AS found, ${storeStamp(stamp)} AS stored, ${columns}`,
         ["found", "stored", ...names],
       );
@@ -90,7 +91,10 @@ export class Session {
     });
   }
 
-  #unqueued(): Session {
+  /** Returns the session for a statement whose turn in the queue has come. */
+  #sessionOn(queue: StatementQueue): Session {
+    // A proxy whose transaction has ended meanwhile would wait for the pool, and keep this connection's turn.
+    if (this.findQueue() !== queue) throw new NoTransaction();
     return new Session(this.#query, this.isPostgres);
   }
 
