@@ -32,11 +32,15 @@ async function proxy(t: TestContext) {
     client.pipe(node).pipe(client);
   }).unref();
   await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => server.close());
   const setUp = (up: boolean) => {
     isUp = up;
     if (!up) for (const socket of sockets) socket.destroy();
   };
+  // A stray connection, as `Node.close` describes it, would keep this process alive through the proxy's sockets.
+  t.after(() => {
+    setUp(false);
+    server.close();
+  });
   return { address: `127.0.0.1:${(server.address() as AddressInfo).port}`, setUp };
 }
 

@@ -53,7 +53,10 @@ export class Node {
     if (!this.isClosed) this.client.getChannel().getConnectivityState(true);
   }
 
-  /** Running calls finish. */
+  /**
+   * Running calls finish. gRPC gives a channel that is closed between two attempts one more. If that succeeds, the idle
+   * connection stays until its node stops, but it does not keep the process alive.
+   */
   close(): void {
     this.isClosed = true;
     this.client.close();
