@@ -52,7 +52,7 @@ export class Home {
   async idOf(anchor: Anchor): Promise<string> {
     const known = this.#identity;
     if (anchor.identityKey === known.key) return known.id;
-    const found = await identify(anchor.db);
+    const found = await anchor.db.stamped(identify);
     check(
       found.name === known.name && (await this.#mayHaveMovedTo(found)),
       `The transaction runs in ${found.name} (${found.id}), but checks look in ${known.name} (${known.id}). ` +

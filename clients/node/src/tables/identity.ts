@@ -26,16 +26,14 @@ export function identityKey(db: Session): Fragment {
     : sql`HEX(CONCAT_WS('/', @@hostname, @@port, @@server_id, DATABASE()))`;
 }
 
-export async function identify(db: Session): Promise<Identity> {
-  // The first publishes after a failover run this in the application's transaction.
-  const [key = "", name = "", start = ""] = await db.stamped((own, stamp) =>
-    own.row(
-      db.isPostgres
-        ? sql`SELECT ${identityKey(db)} AS a, current_database() || '.' || relnamespace::regnamespace::text AS b,
+/** @param stamp - for a publish, whose statements must store one. See `Session.stamped`. */
+export async function identify(db: Session, stamp = sql`''::text`): Promise<Identity> {
+  const [key = "", name = "", start = ""] = await db.row(
+    db.isPostgres
+      ? sql`SELECT ${identityKey(db)} AS a, current_database() || '.' || relnamespace::regnamespace::text AS b,
           ${POSTGRES_START}::text AS c, ${stamp} AS d FROM pg_class WHERE oid = 'tallymq_txn'::text::regclass`
-        : sql`SELECT ${identityKey(db)} AS a, DATABASE() AS b`,
-      db.isPostgres ? ["a", "b", "c", "d"] : ["a", "b"],
-    ),
+      : sql`SELECT ${identityKey(db)} AS a, DATABASE() AS b`,
+    db.isPostgres ? ["a", "b", "c", "d"] : ["a", "b"],
   );
   const server = db.isPostgres ? start : await mysqlServer(db);
   return { name, key, id: (await hash(name)) + (await hash(server)) };
