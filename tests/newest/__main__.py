@@ -12,7 +12,8 @@ from tests.support.paths import ROOT
 from tests.support.toolchains import GO_LIBRARY, exclusive, run
 
 PROGRAMS = ("mysql-server", "nodejs", "openjdk", "postgresql", "python")
-EXTRAS = "aiomysql,aiosqlite,asyncpg,celery,django-tasks,mysqlclient,otel,psycopg,psycopg2,pymysql,sqlalchemy"
+EXTRAS = "aiomysql,aiosqlite,asyncpg,celery,django-tasks,mysqlclient,otel,psycopg,psycopg2,pymysql,sqlalchemy,zstd"
+SYSTEM_TRUST_STORE = Path("/etc/ssl/certs/java/cacerts")
 TEST_TOOLS = (
     "fastapi", "Flask-SQLAlchemy", "grpcio-status", "httpx2", "hypothesis", "opentelemetry-sdk", "psutil",
     "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "structlog",
@@ -33,6 +34,9 @@ def select_programs() -> None:
     java_home = newest.prefix("openjdk") / "lib/jvm"
     os.environ["JAVA_HOME"] = str(java_home)
     os.environ["PATH"] = f"{newest.prefix('nodejs')}/bin:{java_home}/bin:{os.environ['PATH']}"
+    # This JDK has only its own authorities, but a mirror of Maven Central may need one of the system's.
+    if SYSTEM_TRUST_STORE.exists():
+        os.environ["MAVEN_OPTS"] = f"{os.environ.get('MAVEN_OPTS', '')} -Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE}"
     # Go downloads this toolchain as a module.
     os.environ["GOTOOLCHAIN"] = f"go{newest.PINS['go']['go']}"
     os.environ["TEST_ON_NEWEST"] = "1"
