@@ -254,9 +254,9 @@ endif
 newest-marked: .venv/installed
 	@$(ON_NEWEST) $(PYTEST) -m needs_newest
 
-# The tests of the ORMs and frameworks in Go, Java and Node.js.
+# The tests of the ORMs and frameworks in Go, Java and Node.js. A bare MariaDb would also match the mark needs_mariadb.
 newest-libraries: .venv/installed
-	@$(ON_NEWEST) $(PYTEST) -k 'not MariaDb' \
+	@$(ON_NEWEST) $(PYTEST) -k 'not [MariaDb and not -MariaDb and not [3.' \
 		$(addprefix tests/clients/go/test_library.py::,test_on_three_nodes_and_each_database test_on_mysql) \
 		tests/clients/java/test_library.py::test_the_situations_and_the_starter \
 		$(addprefix tests/clients/node/test_package.py::,test_the_adapters_and_the_client test_a_slow_suite)

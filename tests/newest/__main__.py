@@ -18,6 +18,7 @@ TEST_TOOLS = (
     "fastapi", "Flask-SQLAlchemy", "grpcio-status", "httpx2", "hypothesis", "opentelemetry-sdk", "psutil",
     "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "structlog",
 )  # fmt: skip
+INSTRUMENTED = ("asyncpg", "mysqlclient", "psycopg", "psycopg2", "pymysql", "sqlalchemy", "sqlite3")
 
 
 def install_programs() -> None:
@@ -50,8 +51,9 @@ def create_python_environment(folder: Path) -> None:
     (folder / "constraints.txt").write_text(constraints, "utf-8")
     pip = ("-m", "pip", "--python", str(newest.PYTHON), "install", "--constraint", str(folder / "constraints.txt"))
     client = ("--config-settings", "editable_mode=strict", "--editable", f".[{EXTRAS}]")
+    tools = (*TEST_TOOLS, *(f"opentelemetry-instrumentation-{name}" for name in INSTRUMENTED))
     # Source distributions expect their own folder on the path.
-    run(ROOT, sys.executable, *pip, "--no-compile", *client, *TEST_TOOLS, PYTHONSAFEPATH="")
+    run(ROOT, sys.executable, *pip, "--no-compile", *client, *tools, PYTHONSAFEPATH="")
 
 
 def create_go_mod(folder: Path) -> None:
