@@ -102,7 +102,7 @@ PARTS = {
     ),
     "rocketmq": Part(
         module="benchmarks.rocketmq",
-        options="--protocol remoting --warm-up 80000 --seconds 5",
+        options="--protocol remoting --warm-up 400000 --seconds 2",
         quick_options="--warm-up 1000 --seconds 2 --repeats 1",
         table=tables.rocketmq,
         installs=(install_rocketmq,),

@@ -163,7 +163,9 @@ def rocketmq(lines: Sequence[str]) -> str:
         rows.append([unit, f"{ours:,.0f}", f"{theirs:,.0f}", f"{ours / theirs:.2f}" if theirs else "", *costs])
     head = ["work", "TallyMQ", "RocketMQ", "ratio", "TallyMQ's CPU, µs", "RocketMQ's CPU, µs"]
     failing = sorted({server for (_, server), own in repeats.items() if any(int(each["failed"]) for each in own)})
-    return markdown(head, rows) + "".join(f"\n\nSOME CALLS FAILED on {server}." for server in failing)
+    warnings = [f"SOME CALLS FAILED on {server}." for server in failing]
+    warnings += [line for line in lines if "STALLED" in line]
+    return "\n\n".join([markdown(head, rows), *warnings])
 
 
 def by_key(repeats: Sequence[Repeat]) -> dict[str, list[Repeat]]:

@@ -33,6 +33,7 @@ TOPIC, NAME_SERVER, PROXY_PORT, BROKER_PORT = "transfers", "127.0.0.1:9876", 808
 OPENED = [f"--add-opens=java.base/{each}=ALL-UNNAMED" for each in ("java.nio", "sun.nio.ch", "jdk.internal.ref")]
 START_S = 600
 WARM_UP_S_MAX = 1_800
+STALLED = "THE WORK STALLED, so a rate may be too low. A longer --warm-up leaves the first groups more messages."
 CLIENTS = {"grpc": "client", "remoting": "remoting"}
 """The project with the load of each protocol."""
 REMOTING_QUEUES = 8
@@ -150,16 +151,19 @@ def measure(name: str, servers: Servers, folder: Path, given: argparse.Namespace
             counts = next(line for line in client.stdout if line.startswith("counts")).split()[1:]
             return time.monotonic(), *map(int, counts), cpu_s(processes), cpu_s([psutil.Process(client.pid)])
 
-        rates = {"transactions/s": median_rate(name, "transactions/s", sample, given)}
+        rates = {"transactions/s": median_rate(name, "transactions/s", sample, given.warm_up, given)}
         if given.protocol == "remoting":
             sample("consume")
-            rates["messages consumed/s"] = median_rate(name, "messages consumed/s", sample, given)
+            # The repeats should end within the first groups' pass, because RocketMQ stalls before the next groups'.
+            rates["messages consumed/s"] = median_rate(name, "messages consumed/s", sample, given.warm_up // 8, given)
     return rates
 
 
-def median_rate(name: str, unit: str, sample: Callable[[], tuple[float, ...]], given: argparse.Namespace) -> float:
+def median_rate(
+    name: str, unit: str, sample: Callable[[], tuple[float, ...]], warm_up: int, given: argparse.Namespace
+) -> float:
     """Wait for the warm-up, print the figures of each repeat, and return the median rate."""
-    wait_for("the warm-up", lambda: sample()[1] >= given.warm_up, WARM_UP_S_MAX, pause_s=1)
+    wait_for("the warm-up", lambda: sample()[1] >= warm_up, WARM_UP_S_MAX, pause_s=1)
     rates = []
     for _ in range(given.repeats):
         before = sample()
@@ -173,6 +177,10 @@ def median_rate(name: str, unit: str, sample: Callable[[], tuple[float, ...]], g
             f"{(server_s + client_s) / seconds:.2f} cores in all",
             flush=True,
         )
+    count = sample()[1]
+    time.sleep(1)
+    if sample()[1] == count:
+        print(f"{name}: {STALLED}", flush=True)
     return statistics.median(rates)
 
 
