@@ -16,7 +16,7 @@ EXTRAS = "aiomysql,aiosqlite,asyncpg,celery,django-tasks,mysqlclient,otel,psycop
 SYSTEM_TRUST_STORE = Path("/etc/ssl/certs/java/cacerts")
 TEST_TOOLS = (
     "fastapi", "Flask-SQLAlchemy", "grpcio-status", "httpx2", "hypothesis", "opentelemetry-sdk", "psutil",
-    "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "structlog",
+    "psycopg-pool", "pytest", "pytest-asyncio", "pytest-xdist", "sqlmodel", "structlog",
 )  # fmt: skip
 INSTRUMENTED = ("asyncpg", "mysqlclient", "psycopg", "psycopg2", "pymysql", "sqlalchemy", "sqlite3")
 
@@ -37,7 +37,7 @@ def select_programs() -> None:
     os.environ["PATH"] = f"{newest.prefix('nodejs')}/bin:{java_home}/bin:{os.environ['PATH']}"
     # This JDK has only its own authorities, but a mirror of Maven Central may need one of the system's.
     if SYSTEM_TRUST_STORE.exists():
-        os.environ["MAVEN_OPTS"] = f"{os.environ.get('MAVEN_OPTS', '')} -Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE}"
+        os.environ["JAVA_TOOL_OPTIONS"] = f"-Djavax.net.ssl.trustStore={SYSTEM_TRUST_STORE}"
     # Go downloads this toolchain as a module.
     os.environ["GOTOOLCHAIN"] = f"go{newest.PINS['go']['go']}"
     os.environ["TEST_ON_NEWEST"] = "1"
