@@ -18,6 +18,8 @@ public final class Pool {
             "getMaximumPoolSize",
             "org.apache.commons.dbcp2.BasicDataSource",
             "getMaxTotal",
+            "org.apache.tomcat.jdbc.pool.DataSourceProxy",
+            "getMaxActive",
             DRUID,
             "getMaxActive");
     private static final String TOMCAT_CONNECTION = "org.apache.tomcat.jdbc.pool.PooledConnection";
@@ -64,7 +66,7 @@ public final class Pool {
         return Optional.ofNullable(discardFailure);
     }
 
-    /** Unless it tests its connections, Tomcat's pool lends even a closed one again. */
+    /** Unless it tests its connections, an older pool of Tomcat lends even an aborted one again. */
     private static void markForTomcat(Connection connection) {
         try {
             Class<?> type = Class.forName(TOMCAT_CONNECTION);
@@ -103,7 +105,7 @@ public final class Pool {
         return tomcatSize();
     }
 
-    /** Tomcat's pool cannot be unwrapped from a proxy, but its connections can. */
+    /** Up to 11.0.27 at least, Tomcat's pool cannot be unwrapped from a proxy, but its connections can. */
     private int tomcatSize() {
         try {
             Class<?> type = Class.forName(TOMCAT_CONNECTION);
