@@ -1,5 +1,8 @@
 """Leaves and checks what is stored since 0.7.0: postponed messages, hourly rates, reserved tokens and batches."""
 
+import grpc
+import pytest
+
 from tallymq.proto import broker_pb2 as pb
 from tests.compatibility.broker_calls import Call, calls, next_lease, send
 from tests.compatibility.cli import Cli
@@ -42,7 +45,14 @@ def leave_work(administrator: Cli, name: str, pending_s: int) -> dict:
     return {"tomorrow": tomorrow.id, "last token": max(tokens), "transactions": transactions}
 
 
-def check_work(administrator: Cli, name: str, notes: dict) -> None:
+def _roll_back_as_operator(administrator: Cli, call: Call, reply: pb.PrepareTransactionReply) -> None:
+    """After a restore, a producer can only commit the transactions that were in doubt."""
+    with pytest.raises(grpc.RpcError, match="EARLIER_EPOCH"):
+        call("Rollback", pb.EndTransactionRequest(transaction_id=reply.transaction_id))
+    administrator.run("transaction rollback --reason restored --yes", reply.id)
+
+
+def check_work(administrator: Cli, name: str, notes: dict, *, is_restored: bool) -> None:
     """Check it after `pending_s`, and before a day has passed."""
     assert administrator.run(f"group show {name}-slow")["max_rate_per_hour"] == 1_200
     with calls(administrator) as call:
@@ -60,5 +70,8 @@ def check_work(administrator: Cli, name: str, notes: dict) -> None:
         committed, *others = repeated
         call("Commit", pb.EndTransactionRequest(transaction_id=committed.transaction_id))
         for reply in others:
-            call("Rollback", pb.EndTransactionRequest(transaction_id=reply.transaction_id))
+            if is_restored:
+                _roll_back_as_operator(administrator, call, reply)
+            else:
+                call("Rollback", pb.EndTransactionRequest(transaction_id=reply.transaction_id))
         assert [message.id for message in next_lease(call, f"{name}-batch", name)] == list(committed.message_ids)

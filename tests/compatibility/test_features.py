@@ -122,7 +122,8 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
                 check_access_rules(http, mqtt, keys)
                 check_remoting(administrator, remoting_port, keys["remoting"], f"{tenant}-remoting")
             if "waits" in notes[tenant]:  # Recorded since 0.7.0.
-                batches_and_waits.check_work(administrator, f"{tenant}-waits", notes[tenant]["waits"])
+                waits = notes[tenant]["waits"]
+                batches_and_waits.check_work(administrator, f"{tenant}-waits", waits, is_restored=from_backup)
             if "turns" in notes[tenant]:  # Recorded since 0.8.0.
                 turns.check_work(administrator, f"{tenant}-turns", notes[tenant]["turns"])
         # A new backup shares files with the recorded one.
