@@ -421,7 +421,7 @@ def _new_transaction(session: Session) -> Iterator[None]:
         yield
         session.commit()
     except BaseException:
-        session.rollback()
+        adapter_of(session).rollback(session)
         raise
 
 

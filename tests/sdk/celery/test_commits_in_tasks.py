@@ -79,6 +79,22 @@ def test_an_inbox_task_that_runs_in_its_callers_transaction_is_a_savepoint(shop,
     assert (balance(path), shop.sent()) == (998, ["pay"])
 
 
+def test_an_inbox_task_that_fails_inside_removed_savepoints_returns_its_connection(shop, path):
+    @shop.app.task(base=InboxTask, bind=True, name="nest", shared=False)
+    def nest(task):
+        task.db.execute(text("SAVEPOINT mine"))
+        for _ in range(3):
+            task.db.begin_nested()
+            task.db.execute(DEBIT)
+        task.db.execute(text("ROLLBACK TO mine"))
+        raise KeyError
+
+    nest.delay()
+    shop.finish(1)
+    assert shop.sessions.bind.pool.checkedout() == 0
+    assert balance(path) == 1_000
+
+
 def test_before_commit_listeners_see_the_objects_of_a_task_in_its_callers_transaction(shop):
     @shop.app.task(base=InboxTask, bind=True, name="order", shared=False)
     def order(task):

@@ -1,13 +1,19 @@
 """Rows and messages agree when a program goes on after a rollback has removed its savepoint."""
 
+import asyncio
 import contextlib
 import sqlite3
 
 import pytest
 import sqlalchemy.orm
 
-from tallymq import ConfigurationError, Tally
-from tests.support.sdk.adapters import DUPLICATE, SUBTRACT, sqlite_bank
+from tallymq import ConfigurationError, Retry, Tally
+from tests.support.sdk.adapter_clients import Running
+from tests.support.sdk.adapters import DUPLICATE, SUBTRACT, done, sqlite_bank
+from tests.support.sdk.driver_params import ALL_ADAPTERS, kit_fixture
+from tests.support.waiting import WAIT_S
+
+kit = kit_fixture([each for each in ALL_ADAPTERS if "session" in each.values[0]])
 
 
 @pytest.mark.parametrize("steps", ["save method", "save ROLLBACK", "save conflict", "ROLLBACK BEGIN save ROLLBACK"])
@@ -86,3 +92,27 @@ def test_a_sessions_next_connection_is_guarded_too(memory_broker, path, ending, 
         db.execute(sqlalchemy.text(SUBTRACT))
         db.commit()
     assert books.balance() == 900
+
+
+@pytest.mark.parametrize("guard", [True, False])
+async def test_a_handler_that_fails_inside_removed_savepoints_returns_its_connection(kit, memory_broker, guard):
+    pools = []
+
+    async def handle(_message, db):
+        pools.append(db.get_bind().pool)
+        await done(kit.run(db, SUBTRACT))
+        await done(kit.run(db, "SAVEPOINT mine"))
+        for _ in range(3):
+            await done(db.begin_nested())
+            await done(kit.run(db, SUBTRACT))
+        await done(kit.run(db, "ROLLBACK TO SAVEPOINT mine"))
+        raise KeyError
+
+    tally = kit.client(memory_broker.url, inbox=kit.sessions, guard=guard)
+    tally.consumer("in", group="bank", retry=Retry(1))(kit.as_handler(handle))
+    await done(tally.publish("in", b""))
+    async with Running(tally, kit):
+        await asyncio.to_thread(memory_broker.wait_until_idle, WAIT_S)
+    assert [pool.checkedout() for pool in pools] == [0]
+    assert len(memory_broker.dead_letters("in", "bank")) == 1
+    assert kit.bank.balance() == 1_000
