@@ -23,7 +23,9 @@ def test_dead_letters_are_requeued_once_while_nodes_fail():
 def test_compacted_dead_letters_are_requeued_intact_while_nodes_fail(monkeypatch):
     compacted, spans_of, shape = [], dead_letter.spans_of, replace(SHAPE, compacts=True)
     monkeypatch.setattr(dead_letter, "spans_of", lambda dead: compacted.append(dead) or spans_of(dead))
-    World(3, shape, draw_faults(3, shape)).run()
+    # Which seeds compact a dead letter changes with the code.
+    for seed in range(1, 5):
+        World(seed, shape, draw_faults(seed, shape)).run()
     assert compacted
 
 
