@@ -22,12 +22,20 @@ def observed_at(name_server: str, folder: Path) -> dict[str, dict[str, str]]:
     return json.loads(ran.stdout.splitlines()[-1])
 
 
+def has_route(name_server: str, folder: Path) -> bool:
+    """Return whether the name server knows the topic through which senders create theirs."""
+    route = ["org.apache.rocketmq.tools.command.MQAdminStartup", "topicRoute", "-n", name_server, "-t", "TBW102"]
+    command = java("server", folder, *QUICK_JVM, *route)
+    return "brokerDatas" in subprocess.run(command, capture_output=True, text=True, timeout=START_S, check=False).stdout
+
+
 @contextmanager
 def real_broker(folder: Path) -> Iterator[str]:
     """Run RocketMQ in this process's own network namespace, and yield its name server."""
     subprocess.run([program_path("ip"), "link", "set", "lo", "up"], check=True)
     with brokers(folder, is_remoting=True, replicas=1) as (endpoints, _):
-        wait_for("both servers", lambda: (folder / "output.txt").read_text().count("boot success") == 2, START_S)
+        # The broker can report that it has booted before the name server knows it.
+        wait_for("the broker's registration", lambda: has_route(endpoints[0], folder), START_S)
         yield endpoints[0]
 
 
