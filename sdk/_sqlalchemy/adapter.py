@@ -21,6 +21,7 @@ from tallymq._db.steps import Rows, Statement, with_style
 from tallymq._sqlalchemy.asyncio_kinds import AsyncConnection, AsyncSession
 from tallymq._sqlalchemy.events import after_rollback, is_undone, listen, note_all_errors, on_rollback_of_open_savepoint
 from tallymq._sqlalchemy.guard import Guarded
+from tallymq._sqlalchemy.rollbacks import roll_back
 from tallymq.databases.schema import known_dialect
 from tallymq.exceptions import ConfigurationError
 
@@ -204,18 +205,7 @@ class SqlAlchemyAdapter(Adapter):
     def rollback(self, connection: Connection | Session) -> None:
         """Roll back. That makes an invalidated connection usable again, so first record whether it was lost."""
         self._was_lost |= self._opened is not None and self._opened.invalidated
-        while True:
-            savepoint = connection.get_nested_transaction()
-            try:
-                connection.rollback()
-            except DBAPIError as error:
-                # A session rolls back its savepoints one by one, and stops at one that the database has removed.
-                # So does its close(), which would leave the transaction open, with its locks. Go on with the next.
-                has_left_savepoint = connection.get_nested_transaction() is not savepoint
-                if error.connection_invalidated or not (has_left_savepoint and connection.in_transaction()):
-                    raise
-            else:
-                return
+        roll_back(connection)
 
     def is_ambiguous(self, error: BaseException) -> bool:
         """Constraint violations and serialization failures are definite; a lost connection is not."""

@@ -41,6 +41,7 @@ from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session, async_sessio
 from tallymq._sqlalchemy.connection_events import listen_on
 from tallymq._sqlalchemy.dropped import is_reported_elsewhere
 from tallymq._sqlalchemy.events import listen, release_quietly
+from tallymq._sqlalchemy.rollbacks import roll_back
 from tallymq._sqlalchemy.writes import Writes
 from tallymq.celery.notices import warn_once
 from tallymq.celery.options import Start
@@ -421,7 +422,7 @@ def _new_transaction(session: Session) -> Iterator[None]:
         yield
         session.commit()
     except BaseException:
-        adapter_of(session).rollback(session)
+        roll_back(session)
         raise
 
 
@@ -435,7 +436,7 @@ def _savepoint(session: Session) -> Iterator[None]:
         release_quietly(nested.session, nested.commit)
     except BaseException:
         with suppress(ResourceClosedError):
-            nested.rollback()
+            roll_back(session, nested)
         raise
 
 

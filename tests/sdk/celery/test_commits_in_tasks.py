@@ -79,20 +79,35 @@ def test_an_inbox_task_that_runs_in_its_callers_transaction_is_a_savepoint(shop,
     assert (balance(path), shop.sent()) == (998, ["pay"])
 
 
-def test_an_inbox_task_that_fails_inside_removed_savepoints_returns_its_connection(shop, path):
+@pytest.fixture
+def fail_inside_removed_savepoints(shop):
     @shop.app.task(base=InboxTask, bind=True, name="nest", shared=False)
-    def nest(task):
+    def nest(task, depth):
+        task.db.execute(DEBIT)
         task.db.execute(text("SAVEPOINT mine"))
-        for _ in range(3):
+        for _ in range(depth):
             task.db.begin_nested()
             task.db.execute(DEBIT)
         task.db.execute(text("ROLLBACK TO mine"))
         raise KeyError
 
-    nest.delay()
+    return nest
+
+
+def test_a_task_that_fails_inside_removed_savepoints_returns_its_connection(shop, path, fail_inside_removed_savepoints):
+    fail_inside_removed_savepoints.delay(3)
     shop.finish(1)
     assert shop.sessions.bind.pool.checkedout() == 0
     assert balance(path) == 1_000
+
+
+@pytest.mark.parametrize("depth", [1, 3])
+def test_a_failed_task_is_undone_despite_removed_savepoints(shop, path, fail_inside_removed_savepoints, depth):
+    shop.sessions.execute(DEBIT)
+    with pytest.raises(KeyError):
+        fail_inside_removed_savepoints(depth)
+    shop.sessions.commit()
+    assert balance(path) == 999
 
 
 def test_before_commit_listeners_see_the_objects_of_a_task_in_its_callers_transaction(shop):
