@@ -44,6 +44,8 @@ def begin(world: "Swarm", backup: Backup, survivor: "Node | None") -> None:
     models, ledger, lost = [backup.shards[log.number] for log in world.logs], world.ledger, None
     ledger.promises = backup.promises
     if survivor is not None:
+        # The runbook has the operator check this clock, because no other node is left to outvote it.
+        survivor.wall_wrong_ms = 0
         peers = tuple(node.name for node in world.members() if node is not survivor)
         own = PutNode(survivor.name, f"{survivor.name}.simulated:7070", f"{survivor.name}.simulated", 7071, "")
         lost = Survivor(own, len(models), peers)
