@@ -97,11 +97,16 @@ def brokers(folder: Path, is_remoting: bool, replicas: int) -> Iterator[Servers]
         yield [NAME_SERVER if is_remoting else f"127.0.0.1:{PROXY_PORT}"] * 3, processes
 
 
+def mqadmin(folder: Path, *arguments: str) -> str:
+    """Return what `mqadmin` prints. Its exit code does not say whether the command has succeeded."""
+    command = java("server", folder, *QUICK_JVM, "org.apache.rocketmq.tools.command.MQAdminStartup", *arguments)
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=START_S, check=True).stdout
+
+
 def create_topic(folder: Path) -> bool:
-    """Return whether `mqadmin` has succeeded, which its exit code does not say."""
+    """Return whether the topic was created."""
     create = ["updateTopic", "-n", NAME_SERVER, "-c", "bench", "-t", TOPIC, "-a", "+message.type=TRANSACTION"]
-    admin = java("server", folder, *QUICK_JVM, "org.apache.rocketmq.tools.command.MQAdminStartup", *create)
-    return "success" in subprocess.run(admin, stdout=subprocess.PIPE, text=True, timeout=START_S, check=True).stdout
+    return "success" in mqadmin(folder, *create)
 
 
 def broker_file(folder: Path, number: int, replicas: int) -> str:

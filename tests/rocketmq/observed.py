@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from benchmarks.rocketmq.__main__ import START_S, brokers, java
+from benchmarks.rocketmq.__main__ import START_S, brokers, java, mqadmin
 from tests.support.programs import program_path
 from tests.support.toolchains import QUICK_JVM
 from tests.support.waiting import wait_for
@@ -24,9 +24,7 @@ def observed_at(name_server: str, folder: Path) -> dict[str, dict[str, str]]:
 
 def has_route(name_server: str, folder: Path) -> bool:
     """Return whether the name server knows the topic through which senders create theirs."""
-    route = ["org.apache.rocketmq.tools.command.MQAdminStartup", "topicRoute", "-n", name_server, "-t", "TBW102"]
-    command = java("server", folder, *QUICK_JVM, *route)
-    return "brokerDatas" in subprocess.run(command, capture_output=True, text=True, timeout=START_S, check=False).stdout
+    return "brokerDatas" in mqadmin(folder, "topicRoute", "-n", name_server, "-t", "TBW102")
 
 
 @contextmanager
