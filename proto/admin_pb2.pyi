@@ -523,7 +523,7 @@ class GroupTopicOptions(_message.Message):
     def __init__(self, topic: _Optional[str] = ..., options: _Optional[_Union[GroupOptions, _Mapping]] = ...) -> None: ...
 
 class GroupQueue(_message.Message):
-    __slots__ = ("topic", "queue", "floor_offset", "next_offset", "end_offset", "leased", "waiting", "dead_letters", "behind")
+    __slots__ = ("topic", "queue", "floor_offset", "next_offset", "end_offset", "leased", "waiting", "dead_letters", "behind", "unstarted")
     TOPIC_FIELD_NUMBER: _ClassVar[int]
     QUEUE_FIELD_NUMBER: _ClassVar[int]
     FLOOR_OFFSET_FIELD_NUMBER: _ClassVar[int]
@@ -533,6 +533,7 @@ class GroupQueue(_message.Message):
     WAITING_FIELD_NUMBER: _ClassVar[int]
     DEAD_LETTERS_FIELD_NUMBER: _ClassVar[int]
     BEHIND_FIELD_NUMBER: _ClassVar[int]
+    UNSTARTED_FIELD_NUMBER: _ClassVar[int]
     topic: str
     queue: int
     floor_offset: int
@@ -542,7 +543,8 @@ class GroupQueue(_message.Message):
     waiting: int
     dead_letters: int
     behind: int
-    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., leased: _Optional[int] = ..., waiting: _Optional[int] = ..., dead_letters: _Optional[int] = ..., behind: _Optional[int] = ...) -> None: ...
+    unstarted: bool
+    def __init__(self, topic: _Optional[str] = ..., queue: _Optional[int] = ..., floor_offset: _Optional[int] = ..., next_offset: _Optional[int] = ..., end_offset: _Optional[int] = ..., leased: _Optional[int] = ..., waiting: _Optional[int] = ..., dead_letters: _Optional[int] = ..., behind: _Optional[int] = ..., unstarted: bool = ...) -> None: ...
 
 class PutGroupRequest(_message.Message):
     __slots__ = ("name", "settings", "topic")

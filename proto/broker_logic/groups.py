@@ -92,7 +92,8 @@ def group_of(info: GroupInfo, topics: Iterable[str]) -> Group:
 
 def initial_position(group: str, queue: QueueInfo) -> GroupQueueInfo:
     """Return the position of a group on a queue that it has not started."""
-    return GroupQueueInfo(group, queue.topic, queue.queue, queue.first_offset, queue.first_offset, 0, 0, 0, 0)
+    first = queue.first_offset
+    return GroupQueueInfo(group, queue.topic, queue.queue, first, first, 0, 0, 0, 0, is_unstarted=True)
 
 
 def group_message(
@@ -135,4 +136,5 @@ def _group_queue(queue: QueueInfo, position: GroupQueueInfo) -> pb.GroupQueue:
         waiting=position.waiting,
         dead_letters=position.dead_letters,
         behind=position.behind,
+        unstarted=position.is_unstarted,
     )

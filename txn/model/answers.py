@@ -114,6 +114,8 @@ class GroupQueueInfo(Struct, frozen=True):
     waiting: int
     dead_letters: int
     behind: int
+    is_unstarted: bool = False
+    """The group's first consumer has yet to choose where it starts. A node before 0.10.0 never says so."""
 
 
 class QueuePlan(Struct, frozen=True):

@@ -256,6 +256,7 @@ def group_queue(view: View, group: str, topic: str, queue: int) -> GroupQueueInf
         waiting=cursor.waiting,
         dead_letters=cursor.dead_letters,
         behind=cursor.behind,
+        is_unstarted=cursor.is_provisional,
     )
 
 

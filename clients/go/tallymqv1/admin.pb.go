@@ -2821,7 +2821,10 @@ type GroupQueue struct {
 	DeadLetters uint64 `protobuf:"varint,8,opt,name=dead_letters,json=deadLetters,proto3" json:"dead_letters,omitempty"`
 	// On a key-ordered topic, messages that wait until an earlier message of their key is acknowledged or a dead letter.
 	// [messages, 0 to 2^63 - 1]
-	Behind        uint64 `protobuf:"varint,9,opt,name=behind,proto3" json:"behind,omitempty"`
+	Behind uint64 `protobuf:"varint,9,opt,name=behind,proto3" json:"behind,omitempty"`
+	// True: the group has never been given a message of this queue. No consumer has asked for one, and no reset has moved
+	// the group, so the queue only holds messages for it. A server before 0.10.0 never sets this.
+	Unstarted     bool `protobuf:"varint,10,opt,name=unstarted,proto3" json:"unstarted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2917,6 +2920,13 @@ func (x *GroupQueue) GetBehind() uint64 {
 		return x.Behind
 	}
 	return 0
+}
+
+func (x *GroupQueue) GetUnstarted() bool {
+	if x != nil {
+		return x.Unstarted
+	}
+	return false
 }
 
 // Creates a group or updates its settings.
@@ -19891,7 +19901,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x12_max_rate_per_hour\"]\n" +
 	"\x11GroupTopicOptions\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x122\n" +
-	"\aoptions\x18\x02 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\"\x88\x02\n" +
+	"\aoptions\x18\x02 \x01(\v2\x18.tallymq.v1.GroupOptionsR\aoptions\"\xa6\x02\n" +
 	"\n" +
 	"GroupQueue\x12\x14\n" +
 	"\x05topic\x18\x01 \x01(\tR\x05topic\x12\x14\n" +
@@ -19904,7 +19914,9 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\x06leased\x18\x06 \x01(\x04R\x06leased\x12\x18\n" +
 	"\awaiting\x18\a \x01(\x04R\awaiting\x12!\n" +
 	"\fdead_letters\x18\b \x01(\x04R\vdeadLetters\x12\x16\n" +
-	"\x06behind\x18\t \x01(\x04R\x06behind\"r\n" +
+	"\x06behind\x18\t \x01(\x04R\x06behind\x12\x1c\n" +
+	"\tunstarted\x18\n" +
+	" \x01(\bR\tunstarted\"r\n" +
 	"\x0fPutGroupRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x125\n" +
 	"\bsettings\x18\x02 \x01(\v2\x19.tallymq.v1.GroupSettingsR\bsettings\x12\x14\n" +
