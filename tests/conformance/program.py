@@ -138,6 +138,12 @@ class Program:
         self.send("health")
         return self.expect(event="health")
 
+    def flush(self, timeout_ms: int) -> bool:
+        """Return whether the client's flush has finished."""
+        identifier = f"f{next(self._numbers)}"
+        self.send("flush", id=identifier, timeout_ms=timeout_ms)
+        return self.expect(event="flushed", id=identifier)["finished"]
+
     def take_handler(self, **fields: object) -> "Transaction | None":
         """Return the transaction of a handler that waits for its first command."""
         event = self.take(event="handling", **fields)

@@ -181,6 +181,8 @@ def client_options(settings: Command) -> dict[str, Any]:
 
 def consumer_options(settings: Command) -> dict[str, Any]:
     options = {"concurrency": settings["workers"], "lease_s": settings["lease_ms"] / 1000}
+    if settings.get("group"):
+        options["group"] = settings["group"]
     if settings.get("key_runs"):
         options["ordered"] = "key"
     if settings.get("max_attempts"):
@@ -247,6 +249,9 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
         hangs = bool(settings.get("handler_timeout_ms"))
         return await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
 
+    async def flush(command: Command) -> None:
+        emit("flushed", id=command["id"], finished=await tally.flush(command["timeout_ms"] / 1000))
+
     async def handle_without_database(message: Message) -> None:
         await handle(message, None)
 
@@ -260,6 +265,7 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
         await tally.start()
         yield {
             "begin": begin,
+            "flush": flush,
             "send": lambda command: tally.publish(command["topic"], body_of(command), key=command["key"]),
             "read": lambda _: run_in_pool(pool, "SELECT 1"),
             "health": lambda _: report_health(tally.health()),
@@ -284,7 +290,7 @@ async def read_commands(control: asyncio.Queue[Command]) -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(stdin), sys.stdin)
     async for line in stdin:
         command = json.loads(line)
-        is_control = command["command"] in {"start", "stop", "begin", "cancel", "send", "read", "health"}
+        is_control = command["command"] in {"start", "stop", "begin", "cancel", "send", "read", "flush", "health"}
         (control if is_control else queues[command["id"]]).put_nowait(command)
     os._exit(0)
 
@@ -298,13 +304,20 @@ async def serve(open_service: Callable[[Command, Any], AbstractAsyncContextManag
             if settings.get("tracing"):
                 resources.enter_context(tracing())
             pool = await resources.enter_async_context(open_pool(settings))
-            async with open_service(settings, pool) as service:
+            async with AsyncExitStack() as running:
+                try:
+                    service = await running.enter_async_context(open_service(settings, pool))
+                except TallyError as error:
+                    emit("start_failed", error=str(error))
+                    continue
                 emit("started")
                 while (command := await control.get())["command"] != "stop":
                     if command["command"] == "cancel":
                         tasks[command["id"]].cancel()
                     elif command["command"] == "health":
                         service["health"](command)
+                    elif command["command"] == "flush":
+                        tasks[command["id"]] = asyncio.create_task(service["flush"](command))
                     else:
                         tasks[command["id"]] = asyncio.create_task(report(service, command))
             if settings.get("shutdown_timeout_ms"):

@@ -26,6 +26,10 @@ class Rig:
 
     def start(self, database: Database | None = None, *, has_database: bool = True, **settings: object) -> None:
         """Start the service. By default no check comes and no lease ends, so neither can cover for the client."""
+        expect("the error of the start", self.try_start(database, has_database=has_database, **settings), "")
+
+    def try_start(self, database: Database | None = None, *, has_database: bool = True, **settings: object) -> str:
+        """Like `start`, but return the error of a start that fails."""
         database = database or self.database
         defaults = {
             "node": self.broker_link.proxy.address,
@@ -49,8 +53,10 @@ class Rig:
         self.program.launch()
         self.program.forget(event="log")
         self.program.send("start", **defaults | settings)
-        self.program.expect(event="started")
-        self.is_serving = True
+        take = self.program.take
+        result = self.program.wait_for("the start", lambda: take(event="started") or take(event="start_failed"))
+        self.is_serving = result["event"] == "started"
+        return "" if self.is_serving else result["error"]
 
     def stop(self) -> None:
         self.program.send("stop")

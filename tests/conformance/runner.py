@@ -20,6 +20,7 @@ from tests.conformance.production import (
     attempts,
     credentials,
     databases,
+    flushes,
     handlers,
     lost_nodes,
     lost_workers,
@@ -27,6 +28,7 @@ from tests.conformance.production import (
     payloads,
     progress,
     rejections,
+    renames,
     runs,
     sagas,
     stops,
@@ -46,7 +48,7 @@ PRODUCTION_RULES = "docs/libraries.md"
 SCENARIOS = _scenarios_in(sending, receiving)
 PRODUCTION_SCENARIOS = _scenarios_in(
     lost_workers, lost_nodes, databases, outages, credentials, rejections, stops, handlers, runs, progress, sagas,
-    attempts, traces, payloads,
+    attempts, traces, payloads, renames, flushes,
 )  # fmt: skip
 INDEPENDENT_SCENARIOS = _scenarios_in(independent)
 NETWORK_SCENARIOS = _scenarios_in(silent_workers, silent_nodes)
