@@ -24,6 +24,11 @@ type Config struct {
 	// Service names the producer group, and the default consumer group. All processes of a service share one
 	// database. Transactions need it.
 	Service string
+	// RefuseRenamed makes Store.Run return an error if a handler's default group is new to a topic that the inbox has
+	// under another group, as after a change of Service. The new group would apply the retained messages again. Set it in
+	// new programs. Without it, the handler runs, and the log and Health name the other group. A handler that has
+	// HandlerOptions.Group is not checked.
+	RefuseRenamed bool
 	// Cluster, if set, makes nodes of any other cluster refuse the client. By default the first reply sets it.
 	Cluster string
 	// Topics are declared as by DeclareTopic, but in the background, so that the program starts while the broker is
@@ -125,6 +130,7 @@ type Client struct {
 	loops          failingLoops
 	replies        awaitedReplies
 	parts          sync.Map // a set of healthReporter
+	renameProblems sync.Map // a set of the texts about default groups that may replace another group
 	warnedCallers  sync.Map // the application's lines that have had a warning
 	logged         sync.Map // when each recurring problem was last logged
 }

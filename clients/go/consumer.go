@@ -1,6 +1,7 @@
 package tallymq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,8 +87,8 @@ type consumer struct {
 	backlog    backlog
 	runSizeMax int
 	active     map[*work]struct{} // the messages that have a worker
-	hasJoined  bool
-	refusedAt  time.Time // when a subscription was last refused
+	awaited    string             // what the consumer needs before it subscribes, for Health
+	refusedAt  time.Time          // when a subscription was last refused
 	refusal    *Error
 	lastStart  time.Time // when a worker last took a message
 	// duration is a moving average of the handler's run time.
@@ -119,23 +120,34 @@ func (c *Client) Consume(ctx context.Context, topic string, options HandlerOptio
 		}
 		return watchdog.call(ctx, func(ctx context.Context) error { return handler(ctx, m) })
 	}
-	return c.runConsumers(ctx, func(ctx context.Context) error { return c.consume(ctx, topic, options, nil, watchdog, handle) })
+	return c.runConsumers(ctx, func(ctx context.Context) error { return c.consume(ctx, topic, options, nil, nil, watchdog, handle) })
 }
 
-// join finds a consumer's topic and stores its retry policy. It waits out an outage, until ctx ends.
-func (c *Client) join(ctx context.Context, topic string, options HandlerOptions) error {
-	return outlastOutage(ctx, func() error {
-		if err := c.awaitDeclaration(ctx, topic); err != nil {
+// join finds the consumer's topic, runs the check unless that is nil, and stores the retry policy. It waits out an
+// outage, until ctx ends.
+func (k *consumer) join(ctx context.Context, check *renameCheck) error {
+	c := k.client
+	err := outlastOutage(ctx, func() error {
+		if err := c.awaitDeclaration(ctx, k.topic); err != nil {
 			return err
 		}
-		if _, err := c.broker.topic(ctx, topic); err != nil {
-			return err
-		}
-		return c.putRetryPolicy(ctx, topic, options.Group, options.Retry)
+		_, err := c.broker.topic(ctx, k.topic)
+		return err
 	})
+	// By now the broker answers, so a start during its outage costs no scan of the inbox. The policy comes last, because
+	// a refused consumer must leave no group behind.
+	if err == nil && check != nil {
+		err = check.run(ctx, k)
+	}
+	if err = cmp.Or(err, ctx.Err()); err != nil {
+		return err
+	}
+	k.noteWait("the broker")
+	return outlastOutage(ctx, func() error { return c.putRetryPolicy(ctx, k.topic, k.options.Group, k.options.Retry) })
 }
 
-func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, gate *gate, watchdog *watchdog, handle func(context.Context, *Delivery) error) error {
+// consume runs a consumer until ctx ends. Without a store, gate and check are nil.
+func (c *Client) consume(ctx context.Context, topic string, options HandlerOptions, gate *gate, check *renameCheck, watchdog *watchdog, handle func(context.Context, *Delivery) error) error {
 	stopping, stop := context.WithCancel(ctx)
 	defer stop()
 	handling, stopHandling := context.WithCancel(context.WithoutCancel(ctx))
@@ -148,20 +160,18 @@ func (c *Client) consume(ctx context.Context, topic string, options HandlerOptio
 		log: c.log.With("topic", topic, "group", options.Group), stopping: stopping, handling: handling, reporting: reporting,
 		held: map[leased]*work{}, abandoned: map[leased]time.Time{}, shards: map[uint32]*reporter{},
 		streams: map[*subscription]struct{}{}, active: map[*work]struct{}{}, watchdog: watchdog,
-		backlog: backlog{byKey: map[uint64]*keyRun{}}, runSizeMax: keyRunMax,
+		backlog: backlog{byKey: map[uint64]*keyRun{}}, runSizeMax: keyRunMax, awaited: "the broker",
 	}
 	c.parts.Store(k, nil)
 	defer c.parts.Delete(k)
-	err := c.join(ctx, topic, options)
+	err := k.join(ctx, check)
 	if ctx.Err() != nil {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	k.mu.Lock()
-	k.hasJoined = true
-	k.mu.Unlock()
+	k.noteWait("")
 
 	var failure error
 	hasWorked := false

@@ -39,12 +39,16 @@ const (
 	fenceKept = 7 * 24 * time.Hour
 )
 
+type beginFunc func(context.Context) (tables.Transaction, error)
+
 // database is the part of a store that does not depend on the driver's types: checks, and the upkeep of the markers.
 type database struct {
 	client  *Client
 	dialect tables.Dialect
 	// beginOwn begins a transaction of the client's own, apart from those of the application.
-	beginOwn func(context.Context) (tables.Transaction, error)
+	beginOwn beginFunc
+	// beginRead does the same for work that only reads.
+	beginRead beginFunc
 
 	// home is the pool's database, as the last heartbeat found it. It is nil until open has succeeded.
 	home atomic.Pointer[tables.Identity]
@@ -72,9 +76,18 @@ type database struct {
 
 // own runs work in a transaction of the client's own, and commits it.
 func (db *database) own(ctx context.Context, work func(context.Context, tables.Conn) error) error {
+	return db.transact(ctx, db.beginOwn, work)
+}
+
+// read is own for a long query, during which other transactions must be able to write.
+func (db *database) read(ctx context.Context, work func(context.Context, tables.Conn) error) error {
+	return db.transact(ctx, db.beginRead, work)
+}
+
+func (db *database) transact(ctx context.Context, begin beginFunc, work func(context.Context, tables.Conn) error) error {
 	ctx, cancel := context.WithTimeout(db.client.config.Tracer.Suppress(ctx), db.client.config.Timeout)
 	defer cancel()
-	tx, err := db.beginOwn(ctx)
+	tx, err := begin(ctx)
 	if err != nil {
 		return db.dialect.Explain(err)
 	}

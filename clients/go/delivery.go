@@ -93,7 +93,8 @@ func (m *Delivery) causeID() string { return cmp.Or(m.outboxID, m.inboxID) }
 //
 // A new group starts at the oldest retained message. The `tallymq group` commands set a group's filter and position.
 type HandlerOptions struct {
-	// Group is the consumer group, whose consumers share the messages. The default is Config.Service.
+	// Group is the consumer group, whose consumers share the messages. The default is Config.Service. When you
+	// rename the service, set Group to the old name; see Config.RefuseRenamed.
 	Group string
 	// Name says which handler this is. The broker reports a group in which different handlers consume one topic,
 	// since each gets only some of the messages. Two names match if they are equal, or if one ends with a dot and the

@@ -22,8 +22,8 @@ type Health struct {
 	// out of the probe of a service that answers requests.
 	Ready bool
 	// Problems says what is wrong, and names the broker or the database if that is the cause. The log has the errors.
-	// A background loop that keeps failing, a refusal of checks, and messages whose rows another database session
-	// holds are problems that affect neither Live nor Ready.
+	// A background loop that keeps failing, a refusal of checks, messages whose rows another database session holds,
+	// and the signs of a renamed service are problems that affect neither Live nor Ready.
 	Problems []string
 	// OldestHandler is nil if no handler runs. A slow handler affects neither Live nor Ready.
 	OldestHandler *RunningHandler
@@ -61,6 +61,9 @@ func (c *Client) Health() Health {
 		if store, isStore := part.(interface{ blocks() []string }); isStore {
 			h.Problems = append(h.Problems, store.blocks()...)
 		}
+	}
+	for problem := range c.renameProblems.Range {
+		h.Problems = append(h.Problems, problem.(string))
 	}
 	if refusal := c.sessionRefusal.Load(); refusal != nil {
 		h.add("the broker refuses to send checks: %s", refusal.summary())
@@ -132,8 +135,8 @@ func (k *consumer) reportHealth(h *Health) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.hasJoined {
-		h.add("%s waits for the broker", name)
+	if k.awaited != "" {
+		h.add("%s waits for %s", name, k.awaited)
 	}
 	if time.Since(k.refusedAt) < refusalKept {
 		h.add("the broker refuses the subscription of %s: %s", name, k.refusal.summary())
@@ -150,6 +153,13 @@ func (k *consumer) reportHealth(h *Health) {
 			h.OldestHandler = &RunningHandler{Topic: k.topic, Group: k.options.Group, Running: time.Since(status.calledAt)}
 		}
 	}
+}
+
+// noteWait records what the consumer needs before it subscribes, or "" once it needs nothing more.
+func (k *consumer) noteWait(awaited string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.awaited = awaited
 }
 
 // workStatus says since when a message's handler runs, or else why the message waits.

@@ -47,6 +47,8 @@ type inbox[Tx any] struct {
 	options  HandlerOptions
 	handler  Handler[Tx]
 	watchdog *watchdog
+	// hasDefaultGroup is set if the program has not named the group, which then follows the service's name.
+	hasDefaultGroup bool
 	// groupHasParticipant is set if any handler of this store is a saga's participant in the same group.
 	groupHasParticipant bool
 

@@ -38,6 +38,7 @@ func (s *Store[Tx]) setState(state runState) {
 func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler[Tx]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	hasDefaultGroup := options.Group == ""
 	options, err := options.complete(s.client, topic, handler)
 	if err != nil {
 		panic(err)
@@ -56,6 +57,7 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 	s.handlers = append(s.handlers, &inbox[Tx]{
 		store: s, place: place, options: options, handler: handler, watchdog: newWatchdog(options),
 		blocked: newBlockedMessages(s.db, place), cleaner: tables.NewCleaner(place), wakeClean: make(chan struct{}, 1),
+		hasDefaultGroup: hasDefaultGroup,
 	})
 }
 
@@ -64,8 +66,8 @@ func (s *Store[Tx]) Handle(topic string, options HandlerOptions, handler Handler
 // after Config.Timeout have their context cancelled and cannot commit, and Run returns at most 15 s later.
 //
 // Run waits out an outage of the broker or the database, and messages use no attempts meanwhile. It returns an error
-// if it cannot start for another reason, such as a wrong dialect, or a missing table, topic or grant. A user or a
-// database may yet be created, so Run logs that error and waits.
+// if it cannot start for another reason, such as a wrong dialect, a missing table, topic or grant, or a refusal by
+// Config.RefuseRenamed. A user or a database may yet be created, so Run logs that error and waits.
 func (s *Store[Tx]) Run(ctx context.Context) error {
 	s.setState(awaitingDatabase)
 	err := s.client.runConsumers(ctx, func(ctx context.Context) error {
@@ -76,7 +78,8 @@ func (s *Store[Tx]) Run(ctx context.Context) error {
 		s.client.log.Warn("tallymq: the shutdown no longer waits for the database; unfinished messages will be delivered again")
 		return nil
 	}
-	if err != nil && !errors.Is(err, ErrClosed) {
+	// A renamed service stays live, because a restart would be refused too.
+	if err != nil && !errors.Is(err, ErrClosed) && !errors.Is(err, errRenamed) {
 		s.setState(failed)
 	}
 	return err
@@ -97,7 +100,9 @@ func (s *Store[Tx]) run(ctx context.Context) error {
 		in.groupHasParticipant = slices.ContainsFunc(s.handlers, func(other *inbox[Tx]) bool {
 			return other.options.SagaParticipant && other.place.Group == in.place.Group
 		})
-		group.Go(func() error { return s.client.consume(ctx, in.place.Topic, in.options, s.gate, in.watchdog, in.handle) })
+		group.Go(func() error {
+			return s.client.consume(ctx, in.place.Topic, in.options, s.gate, s.renameCheckOf(in), in.watchdog, in.handle)
+		})
 		group.Go(func() error { in.cleanKeyLocks(ctx); return nil })
 		if in.options.KeepInbox > 0 {
 			group.Go(func() error { s.db.keepPruning(ctx, in.place, in.options); return nil })

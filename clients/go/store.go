@@ -35,7 +35,7 @@ func NewStore[Tx any](client *Client, driver tables.Driver[Tx]) (*Store[Tx], err
 		return nil, errors.New("tallymq: a store needs a client with Config.Service")
 	}
 	db := &database{
-		client: client, dialect: driver.Dialect(), beginOwn: driver.BeginOwn,
+		client: client, dialect: driver.Dialect(), beginOwn: driver.BeginOwn, beginRead: driver.BeginRead,
 		opening: make(chan struct{}, 1), wakeBeat: make(chan struct{}, 1), wakeDelete: make(chan struct{}, 1),
 	}
 	if db.dialect == tables.PostgreSQL {

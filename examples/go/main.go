@@ -44,6 +44,7 @@ func run(ctx context.Context, args []string) error {
 		Nodes:             []string{cmp.Or(os.Getenv("TALLYMQ_SERVER"), "127.0.0.1:7070")},
 		Service:           "bank",
 		Topics:            map[string]tallymq.TopicOptions{"transfers": {OrderedByKey: true}},
+		RefuseRenamed:     true,
 		ReserveConnection: true,
 		CircuitBreaker:    true,
 	})

@@ -2,6 +2,7 @@ package integration
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -185,7 +186,8 @@ func (w *world) client(config tallymq.Config) *tallymq.Client {
 	if config.Nodes == nil {
 		config.Nodes = w.nodes[:1]
 	}
-	config.Service, config.Logger = w.name, slog.New(slog.NewTextHandler(w, nil))
+	config.Service = cmp.Or(config.Service, w.name)
+	config.Logger = slog.New(slog.NewTextHandler(w, nil))
 	client, err := tallymq.NewClient(config)
 	must(w.T, err)
 	w.Cleanup(func() {

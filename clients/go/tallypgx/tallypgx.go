@@ -47,6 +47,8 @@ func (d driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	return d.begin(ctx, begin)
 }
 
+func (d driver) BeginRead(ctx context.Context) (tables.Transaction, error) { return d.BeginOwn(ctx) }
+
 func (d driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.Guard) (tables.SharedTransaction, pgx.Tx, error) {
 	begin := "BEGIN"
 	if options.Isolation != sql.LevelDefault {

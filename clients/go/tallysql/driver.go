@@ -80,6 +80,32 @@ func (d *driver) BeginOwn(ctx context.Context) (tables.Transaction, error) {
 	return t, nil
 }
 
+func (d *driver) BeginRead(ctx context.Context) (tables.Transaction, error) {
+	if d.dialect != tables.SQLite {
+		return d.BeginOwn(ctx)
+	}
+	// Even a plain BEGIN takes the write lock if the connection's settings say so.
+	conn, err := d.db.Conn(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return autocommit{querier{conn}, conn}, nil
+}
+
+// autocommit stands in for a transaction, and runs each statement by itself.
+type autocommit struct {
+	querier
+	conn *sql.Conn
+}
+
+func (a autocommit) Commit(context.Context) error { return a.conn.Close() }
+func (a autocommit) Discard()                     {}
+
+func (a autocommit) Rollback(context.Context) error {
+	_ = a.conn.Close() // It fails only after Commit.
+	return nil
+}
+
 func (d *driver) Begin(ctx context.Context, options sql.TxOptions, guard *tables.Guard) (tables.SharedTransaction, Tx, error) {
 	p := plan{options: options}
 	switch d.dialect {

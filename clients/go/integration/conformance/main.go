@@ -19,8 +19,8 @@ type command struct {
 	DelayMs                                           int `json:"delay_ms"`
 	payload
 
-	Node, Service, Mode, Payload string
-	Database                     *struct {
+	Node, Service, Group, Mode, Payload string
+	Database                            *struct {
 		Kind, Host, User, Name string
 		Port                   int
 	}
@@ -44,6 +44,8 @@ type command struct {
 	CircuitBreaker       bool     `json:"circuit_breaker"`
 	IndependentHalves    bool     `json:"independent_halves"`
 	KeyRuns              bool     `json:"key_runs"`
+	RefuseRenamed        bool     `json:"refuse_renamed"`
+	FailFast             *bool    `json:"fail_fast"`
 	SagaTopics           []string `json:"saga_topics"`
 }
 
@@ -75,8 +77,11 @@ func main() {
 	flag.Parse()
 	go func() {
 		for settings := range control {
-			runService(settings)
-			emit(event{Event: "stopped"})
+			if err := runService(settings); err != nil {
+				emit(event{Event: "start_failed", Error: err.Error()})
+			} else {
+				emit(event{Event: "stopped"})
+			}
 		}
 	}()
 	emit(event{Event: "hello"})

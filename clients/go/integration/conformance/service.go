@@ -22,15 +22,18 @@ type service[Tx any] struct {
 	transactPlainly func(ctx context.Context, work func(Tx) error) error
 }
 
-// run serves until the command "stop".
-func (s service[Tx]) run() {
+// run serves until the command "stop". It returns the error of a start that has failed.
+func (s service[Tx]) run() error {
 	if s.settings.ResourceMs != 0 {
 		time.Sleep(milliseconds(s.settings.ResourceMs))
 		emit(map[string]any{"event": "resource", "open": true})
 		defer emit(map[string]any{"event": "resource", "open": false})
 	}
 	var running sync.WaitGroup
-	s.startConsumers(&running)
+	if err := s.awaitStart(s.startConsumers(&running)); err != nil {
+		check(s.client.Close(context.Background()))
+		return err
+	}
 	emit(event{Event: "started"})
 	cancels := map[string]context.CancelFunc{}
 	for next := <-control; next.Command != "stop"; next = <-control {
@@ -52,11 +55,25 @@ func (s service[Tx]) run() {
 	if s.settings.ShutdownTimeoutMs == 0 {
 		check(s.client.Close(context.Background()))
 		running.Wait()
-		return
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), milliseconds(s.settings.ShutdownTimeoutMs))
 	defer cancel()
 	log.Print("Close returned ", s.client.Close(ctx))
+	return nil
+}
+
+// awaitStart waits until the client is ready or Store.Run has failed, if the start is one that may be refused.
+func (s service[Tx]) awaitStart(returned <-chan error) error {
+	failsFast := s.settings.FailFast == nil || *s.settings.FailFast
+	for s.settings.RefuseRenamed && failsFast && !s.client.Health().Ready {
+		select {
+		case err := <-returned:
+			return err
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+	return nil
 }
 
 // closePool waits for the pool to close, unless the stop has a limit.
@@ -68,7 +85,8 @@ func closePool(settings command, close func()) {
 	}
 }
 
-func (s service[Tx]) startConsumers(running *sync.WaitGroup) {
+// startConsumers returns a channel for the result of Store.Run.
+func (s service[Tx]) startConsumers(running *sync.WaitGroup) <-chan error {
 	ctx := context.Background()
 	options := handlerOptions(s.settings)
 	for _, topic := range []string{s.settings.Topic, s.settings.OtherTopic} {
@@ -85,9 +103,15 @@ func (s service[Tx]) startConsumers(running *sync.WaitGroup) {
 	for _, topic := range s.settings.SagaTopics {
 		s.store.Handle(topic, participant, s.handle)
 	}
+	returned := make(chan error, 1)
 	if s.store != nil {
-		running.Go(func() { log.Print("Run returned ", s.store.Run(ctx)) })
+		running.Go(func() {
+			err := s.store.Run(ctx)
+			log.Print("Run returned ", err)
+			returned <- err
+		})
 	}
+	return returned
 }
 
 func (s service[Tx]) transact(ctx context.Context, id string) error {

@@ -27,6 +27,7 @@ func configOf(settings command) tallymq.Config {
 	config := tallymq.Config{
 		Nodes:             strings.Split(settings.Node, ","),
 		Service:           settings.Service,
+		RefuseRenamed:     settings.RefuseRenamed,
 		Topics:            map[string]tallymq.TopicOptions{},
 		TokenFile:         settings.TokenFile,
 		Timeout:           milliseconds(settings.TimeoutMs),
@@ -55,6 +56,7 @@ func configOf(settings command) tallymq.Config {
 
 func handlerOptions(settings command) tallymq.HandlerOptions {
 	options := tallymq.HandlerOptions{
+		Group:   settings.Group,
 		Name:    "obey",
 		Workers: settings.Workers,
 		KeyRuns: settings.KeyRuns,
@@ -68,26 +70,26 @@ func handlerOptions(settings command) tallymq.HandlerOptions {
 	return options
 }
 
-func runService(settings command) {
+// runService returns the error of a start that has failed, or nil after a stop.
+func runService(settings command) error {
 	client := must(tallymq.NewClient(configOf(settings)))
 	at := settings.Database
 	if at == nil {
-		service[any]{settings: settings, client: client}.run()
-		return
+		return service[any]{settings: settings, client: client}.run()
 	}
 	url := fmt.Sprintf("postgresql://%s@%s:%d/%s?sslmode=disable", at.User, at.Host, at.Port, at.Name)
 	switch {
 	case *usesPgx:
-		runWithPgx(settings, client, url)
+		return runWithPgx(settings, client, url)
 	case at.Kind == "mysql":
 		source := fmt.Sprintf("%s@tcp(%s:%d)/%s", at.User, at.Host, at.Port, at.Name)
-		runWithSQL(settings, client, open(settings, "mysql", source), tallysql.MySQL)
+		return runWithSQL(settings, client, open(settings, "mysql", source), tallysql.MySQL)
 	default:
-		runWithSQL(settings, client, open(settings, "pgx", url), tallysql.PostgreSQL)
+		return runWithSQL(settings, client, open(settings, "pgx", url), tallysql.PostgreSQL)
 	}
 }
 
-func runWithPgx(settings command, client *tallymq.Client, url string) {
+func runWithPgx(settings command, client *tallymq.Client, url string) error {
 	config := must(pgxpool.ParseConfig(url))
 	config.MaxConns = int32(settings.PoolSize)
 	if settings.Tracing {
@@ -95,7 +97,7 @@ func runWithPgx(settings command, client *tallymq.Client, url string) {
 	}
 	pool := must(pgxpool.NewWithConfig(context.Background(), config))
 	defer closePool(settings, pool.Close)
-	service[pgx.Tx]{
+	return service[pgx.Tx]{
 		settings:   settings,
 		client:     client,
 		store:      must(tallypgx.New(client, pool)),
@@ -114,10 +116,10 @@ func open(settings command, driver, source string) *sql.DB {
 	return must(sql.Open(driver, source))
 }
 
-func runWithSQL(settings command, client *tallymq.Client, db *sql.DB, dialect tallysql.Dialect) {
+func runWithSQL(settings command, client *tallymq.Client, db *sql.DB, dialect tallysql.Dialect) error {
 	defer closePool(settings, func() { db.Close() })
 	db.SetMaxOpenConns(settings.PoolSize)
-	service[tallysql.Tx]{
+	return service[tallysql.Tx]{
 		settings: settings,
 		client:   client,
 		store:    must(tallysql.New(client, db, dialect)),

@@ -134,6 +134,22 @@ func (c Conn) Lookup(ctx context.Context, inbox Inbox, id string) (row InboxRow,
 	return InboxRow{ID: id, Offset: number(rows[0][0]), CreatedMs: number(rows[0][1])}, true, err
 }
 
+// FormerGroup returns a group outside ownGroups that has rows of the inbox's topic. It returns "" if there is none, or if
+// the inbox's own group has such rows too. It may read the whole table.
+func (c Conn) FormerGroup(ctx context.Context, inbox Inbox, ownGroups []string) (string, error) {
+	const query = "SELECT consumer_group FROM tallymq_inbox WHERE topic = ? AND consumer_group "
+	hasOwnRows, err := c.exists(ctx, query+"= ? LIMIT 1", inbox.Topic, inbox.Group)
+	if err != nil || hasOwnRows {
+		return "", err
+	}
+	// A row with an empty name belongs to no group.
+	others, err := c.column(ctx, query+"NOT IN ('', "+repeat("?", len(ownGroups))+") LIMIT 1", withIDs(ownGroups, inbox.Topic)...)
+	if len(others) == 0 {
+		return "", err
+	}
+	return others[0], err
+}
+
 // Renew keeps a row until a horizon passes this time.
 func (c Conn) Renew(ctx context.Context, inbox Inbox, id string, timeMs int64) error {
 	return c.run(ctx, "UPDATE tallymq_inbox SET created_ms = ? WHERE consumer_group = ? AND message_id = ? "+

@@ -91,6 +91,8 @@ type Driver[Tx any] interface {
 	// BeginOwn begins one of the client's own transactions: writable, at READ COMMITTED, and with a lock timeout of
 	// one second. It fails on a replica.
 	BeginOwn(ctx context.Context) (Transaction, error)
+	// BeginRead is BeginOwn for queries that need no common snapshot. It does not take SQLite's write lock.
+	BeginRead(ctx context.Context) (Transaction, error)
 	// Begin begins a transaction of the application. The returned Tx passes each statement to the guard first. The
 	// transaction has a mark that is lost when it ends; see Guard.Confirm and Guard.IsMarkedByClaim.
 	Begin(ctx context.Context, options sql.TxOptions, guard *Guard) (SharedTransaction, Tx, error)

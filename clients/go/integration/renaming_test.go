@@ -1,0 +1,202 @@
+package integration
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"tallymq.example/tallymq"
+	pb "tallymq.example/tallymq/tallymqv1"
+)
+
+const (
+	renameError  = "would apply them again"
+	skipWarning  = "starts without the check for a renamed service"
+	slowScanWait = "waits for a slow scan of the inbox"
+)
+
+func (d *database) newName() string { return d.name + "-renamed" }
+
+// withOldRows returns a store under the new name, on a pool of one. The old name's group has applied a message.
+func (d *database) withOldRows(config tallymq.Config) *store {
+	config.Service = d.newName()
+	s := d.store(1, config)
+	d.addInboxRow(d.name, d.name)
+	d.publish(s.client, "k", "old")
+	return s
+}
+
+func (d *database) addInboxRow(group, topic string) {
+	d.exec("INSERT INTO tallymq_inbox VALUES ('%s', '%032d', '%s', 0, 0, 1)", group, 1, topic)
+}
+
+// collect registers a handler, and returns the bodies that it gets.
+func collect(s *store, options tallymq.HandlerOptions) *list[string] {
+	var bodies list[string]
+	s.handle(options, func(_ context.Context, _ execer, m *tallymq.Delivery, _ *tallymq.Out) error {
+		bodies.add(string(m.Body))
+		return nil
+	})
+	return &bodies
+}
+
+func (d *database) waitForProblem(s *store, text string) {
+	d.Helper()
+	eventually(d.T, "the problem "+text, func() bool { return strings.Contains(fmt.Sprint(s.client.Health().Problems), text) })
+}
+
+func TestRenamedServiceIsRefusedAndLeavesNoGroup(t *testing.T) {
+	forDrivers(t, allDrivers, func(d *database) {
+		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		collect(s, tallymq.HandlerOptions{Retry: tallymq.RetryPolicy{Attempts: 2}, KeepInbox: time.Hour, SagaParticipant: true})
+
+		err := s.run(d.ctx)
+		wantText(d.T, err, fmt.Sprintf("If the service was renamed, set HandlerOptions.Group to %q", d.name))
+		wantText(d.T, err, fmt.Sprintf("If it does other work, set HandlerOptions.Group to %q", d.newName()))
+		wantText(d.T, s.client.Health().Problems, renameError)
+		equal(d.T, s.client.Health().Ready, false)
+		equal(d.T, s.client.Health().Live, true)
+		_, err = d.admin.GetGroup(d.ctx, &pb.GetGroupRequest{Name: d.newName()})
+		equal(d.T, status.Code(err), codes.NotFound)
+	})
+}
+
+func TestRenamedServiceRunsAndIsNamedByDefault(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		s := d.withOldRows(tallymq.Config{})
+		bodies := collect(s, tallymq.HandlerOptions{})
+		d.start(s.run)
+		bodies.waitFor(d.T, 1)
+		equal(d.T, d.countLogs(renameError), 1)
+		wantText(d.T, s.client.Health().Problems, renameError)
+		eventually(d.T, "readiness", func() bool { return s.client.Health().Ready })
+	})
+}
+
+func TestRenameCheckIgnoresOtherTopicsOwnGroupsAndRowsOfNoGroup(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		d.addInboxRow("stranger", "another-topic")
+		d.addInboxRow("", d.name)
+		collect(s, tallymq.HandlerOptions{Group: d.name})
+		bodies := collect(s, tallymq.HandlerOptions{})
+		d.start(s.run)
+		bodies.waitFor(d.T, 1)
+		equal(d.T, d.countLogs(renameError), 0)
+	})
+}
+
+func TestRenameCheckPassesGroupWithRowsOfItsOwn(t *testing.T) {
+	forDrivers(t, []string{"sqlite"}, func(d *database) {
+		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		d.addInboxRow(d.newName(), d.name)
+		bodies := collect(s, tallymq.HandlerOptions{})
+		d.start(s.run)
+		bodies.waitFor(d.T, 1)
+		equal(d.T, d.countLogs(renameError), 0)
+	})
+}
+
+func TestRenameCheckIsSkippedWithoutGrant(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		d.withOldRows(tallymq.Config{})
+		d.exec("CREATE ROLE %s LOGIN", d.name)
+		d.exec("GRANT USAGE ON SCHEMA %s TO %s", d.column("SELECT current_schema()")[0], d.name)
+		d.exec("GRANT ALL ON tallymq_txn, tallymq_turn, tallymq_relay, tallymq_pruned TO %s", d.name)
+		d.exec("GRANT INSERT, SELECT (consumer_group, message_id) ON tallymq_inbox TO %s", d.name)
+		d.source = strings.Replace(d.source, "bank@", d.name+"@", 1)
+		s := d.store(1, tallymq.Config{Service: d.newName(), RefuseRenamed: true})
+		bodies := collect(s, tallymq.HandlerOptions{})
+		d.start(s.run)
+		bodies.waitFor(d.T, 1)
+		equal(d.T, d.countLogs(skipWarning), 1)
+	})
+}
+
+func TestRenameCheckIsRepeatedAfterLostConnection(t *testing.T) {
+	forDrivers(t, []string{"pgx", "mysql"}, func(d *database) {
+		s := d.withOldRows(tallymq.Config{RefuseRenamed: true})
+		collect(s, tallymq.HandlerOptions{})
+		scan := "select consumer_group from tallymq_inbox"
+		d.proxy.trigger.Store(&scan)
+		wantText(d.T, s.run(d.ctx), renameError)
+		equal(d.T, d.proxy.trigger.Load(), nil)
+	})
+}
+
+func TestRenameCheckWaitsForBrokerAndThenForDatabase(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		d.withOldRows(tallymq.Config{})
+		broker := newProxy(d.T, d.nodes[0])
+		broker.isDown.Store(true)
+		s := d.store(1, tallymq.Config{Nodes: []string{broker.address}, Service: d.newName(), RefuseRenamed: true})
+		collect(s, tallymq.HandlerOptions{})
+		returned := make(chan error, 1)
+		go func() { returned <- s.run(d.ctx) }()
+		d.waitForProblem(s, d.name+" waits for the broker")
+
+		d.proxy.isDown.Store(true)
+		d.proxy.cut()
+		broker.isDown.Store(false)
+		d.waitForLog("waits for the database before its first message")
+		d.waitForProblem(s, d.name+" waits for the database")
+
+		d.proxy.isDown.Store(false)
+		wantText(d.T, <-returned, renameError)
+	})
+}
+
+// withSlowInbox returns a store under the new name, for which the server ends each scan of the inbox.
+func (d *database) withSlowInbox(config tallymq.Config) *store {
+	d.withOldRows(tallymq.Config{})
+	d.exec("CREATE FUNCTION slow(topic text) RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(60); RETURN topic; END'")
+	d.source += "&statement_timeout=2000"
+	config.Service = d.newName()
+	s := d.store(1, config)
+	d.exec("ALTER TABLE tallymq_inbox RENAME TO inbox_rows")
+	d.exec("CREATE VIEW tallymq_inbox AS SELECT consumer_group, slow(topic) AS topic FROM inbox_rows")
+	collect(s, tallymq.HandlerOptions{})
+	return s
+}
+
+func TestSlowScanDoesNotKeepConsumerFromStartingByDefault(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		s := d.withSlowInbox(tallymq.Config{})
+		d.start(s.run)
+		d.waitForLog("messages wait") // The handler has its message, but the view takes no row.
+		equal(d.T, d.countLogs(skipWarning), 1)
+	})
+}
+
+func TestSlowScanIsNamedIfRenamesAreRefused(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		s := d.withSlowInbox(tallymq.Config{RefuseRenamed: true})
+		d.start(s.run)
+		d.waitForProblem(s, slowScanWait)
+		equal(d.T, s.client.Health().Ready, false)
+	})
+}
+
+func TestGroupThatHasRunBeforeMakesNoScan(t *testing.T) {
+	forDrivers(t, []string{"pgx"}, func(d *database) {
+		first := d.withOldRows(tallymq.Config{})
+		applied := collect(first, tallymq.HandlerOptions{Group: d.newName()})
+		d.start(first.run)
+		applied.waitFor(d.T, 1)
+		must(d.T, first.client.Close(d.ctx))
+
+		scan := "select consumer_group from tallymq_inbox"
+		d.proxy.trigger.Store(&scan)
+		s := d.store(1, tallymq.Config{Service: d.newName()})
+		bodies := collect(s, tallymq.HandlerOptions{})
+		d.start(s.run)
+		d.publish(s.client, "k", "new")
+		bodies.waitFor(d.T, 1)
+		equal(d.T, d.proxy.trigger.Load() != nil, true)
+	})
+}
