@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from tallymq.txn.consumption.group import present
 from tallymq.txn.consumption.in_flight import entries_at, watermark_of
+from tallymq.txn.messages.queue import offset_at
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import AdvanceGroup
 from tallymq.txn.model.draft import Draft
@@ -135,6 +136,32 @@ def advance_command(
     if offset == cursor.next_offset:
         return None
     return AdvanceGroup(group, cursor.topic, queue.topic_id, number, cursor.next_offset, cursor.reset_ms, offset)
+
+
+def is_member(draft: Draft, stream: Stream, group: str) -> bool:
+    """Return whether a group has a cursor on a stream, other than one that its departure is removing."""
+    cursors = (_cursor(draft, group, queue, number) for number, queue in stream.items())
+    return any(not cursor.is_departing for _, cursor in filter(None, cursors))
+
+
+def has_finished_after(
+    draft: Draft, queue: QueueState, number: int, site: str, by_origin: Mapping[str, Finished], time_ms: int
+) -> bool:
+    """At the target `site`: return whether the source's group has finished a message from after `time_ms`."""
+    queue_id = keys.queue_id_of(queue.topic_id, number)
+    for count, entry in enumerate(entries_at(draft, queue_id, offset_at(draft, queue_id, queue, time_ms + 1))):
+        if count == ENTRIES_MAX:
+            # Only a mirror that was far behind stores so many older messages later. In doubt, the group follows.
+            return True
+        if entry.redrive is not None:
+            continue
+        origin = entry.source.origin or Origin(site, number, entry.first_offset + entry.count, entry.visible_ms)
+        if not _covers(by_origin.get(origin.site), origin, is_original=origin.site == site):
+            return False
+        # A copy may have arrived long after its original was published and finished.
+        if min(entry.visible_ms, origin.visible_time_ms) > time_ms:
+            return True
+    return False
 
 
 def _covers(done: Finished | None, origin: Origin, *, is_original: bool) -> bool:

@@ -9,7 +9,7 @@ that the restored cluster's clock is not behind the last replicated message.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from time import monotonic
 
@@ -33,10 +33,12 @@ from tallymq.txn.metadata.owners import stop_reason
 from tallymq.txn.model.answers import TopicInfo
 from tallymq.txn.model.commands import StoreCopies
 from tallymq.txn.model.draft import reading
-from tallymq.txn.model.mirror import Mirror, MirrorPosition
+from tallymq.txn.model.mirror import Finished, Mirror, MirrorPosition
 from tallymq.txn.model.outcomes import Rejection
 from tallymq.txn.model.types import Batch
-from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command
+from tallymq.txn.queries import lookup
+from tallymq.txn.queries.departures import left_topic_ms
+from tallymq.txn.queries.mirror_groups import ALL_MS, advance_command, has_finished_after, is_member
 from tallymq.txn.queries.purges import short_of_purged
 
 IDLE_S = 5.0
@@ -160,7 +162,7 @@ class Copier:
 
     async def _advance(self, group: str, page: Page) -> None:
         by_origin = {each.site: each for each in page.finished if each.group == group}
-        if not by_origin:
+        if not by_origin or self._stays_away(group, by_origin, page.purged_until_time_ms):
             return
         cluster, shard = self._cluster, self._shard
         await join_shard(cluster, shard, group, cluster.topic(self._topic.name), latest=False)
@@ -169,6 +171,29 @@ class Copier:
                 if not (command := short_of_purged(shard.view, command, page.purged_until_time_ms)):
                     break
                 await cluster.require(shard, command)
+
+    def _stays_away(self, group: str, by_origin: Mapping[str, Finished], purged_until_ms: int) -> bool:
+        """Return whether a group has left the topic here, and has consumed at neither site since.
+
+        A position at the source proves nothing, because the opposite mirror may have copied it from here. Such a copy
+        never passes a message that was published after the departure.
+        """
+        cluster = self._cluster
+        # Either shard may learn of a departure first, and this one need not know the group.
+        known = (lookup.group(each.view, group) for each in (cluster.metadata, self._shard))
+        left_ms = max(left_topic_ms(info, self._topic.name) for info in known)
+        if not left_ms:
+            return False
+        draft = reading(self._shard.view)
+        stream = find_stream(self._shard, self._topic, self._queue)
+        if is_member(draft, stream, group):
+            return False
+        # The source reports purged messages as finished, although no consumer has had them.
+        time_ms = max(left_ms, purged_until_ms)
+        return not any(
+            has_finished_after(draft, queue, number, cluster.name, by_origin, time_ms)
+            for number, queue in stream.items()
+        )
 
 
 def decode_batch(topic: str, records: bytes) -> EncodedBatch:

@@ -152,6 +152,31 @@ def test_a_leased_message_is_not_finished(sites):
     assert tokyo.messages(unfinished=True) == [(1, 2)]
 
 
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_only_a_message_that_was_published_after_a_time_counts_as_finished_after_it(sites, is_copy):
+    paris, tokyo = sites
+    active, standby = (tokyo, paris) if is_copy else (paris, tokyo)
+    time_ms = paris.now_ms
+
+    def has_finished_after():
+        pull_all(sites)
+        own = standby.position(active).checkpoints
+        finished = mirror_groups.finished(reading(active.view), active.stream(), "g", active.name, own)
+        by_origin = {each.site: each for each in finished}
+        queue = standby.stream()[0]
+        return mirror_groups.has_finished_after(reading(standby.view), queue, 0, standby.name, by_origin, time_ms)
+
+    # The copies arrive after that time.
+    tokyo.now_ms = time_ms + 100
+    pull_all(sites)
+    list(iter(active.consume, ()))
+    assert not has_finished_after()
+    paris.publish(1, 3)
+    assert not has_finished_after()
+    active.consume()
+    assert has_finished_after()
+
+
 def test_a_mirror_does_not_undo_a_reset(sites):
     paris, tokyo = sites
     while paris.consume():
