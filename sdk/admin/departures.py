@@ -17,7 +17,8 @@ class Departure:
         group: The group.
         topic: The topic.
         unread: The messages that it had not finished.
-        dead_letters: Its dead letters on the topic.
+        dead_letters: Its dead letters on the topic. They cannot be redriven any more, but a return can deliver
+            their messages again.
         was_member: False if the group had no position, override or option on the topic, perhaps because an attempt of
             this call, whose reply was lost, has removed them.
 
@@ -44,6 +45,9 @@ class DepartureOperations(Caller):
 
         This deletes the group's positions, dead letters, override and options on that topic, and nothing on its other
         topics. A later consumer of the topic starts as one of a new group would, and its inbox still prevents doubles.
+        It can get the messages that were dead letters again, for as long as the topic retains them.
+
+        If mirrors follow the group, call this at every site.
 
         Args:
             group: The group.

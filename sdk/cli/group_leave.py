@@ -13,7 +13,8 @@ from tallymq.cli.values import valid_text
 
 ON_RETURN = (
     "If the group reads the topic again, it starts like a new group: at the oldest message that is left, unless its "
-    "consumer asks for another start. An inbox still skips what it has applied."
+    "consumer asks for another start. It then gets the unread messages and former dead letters that the topic still "
+    "has. An inbox still skips what it has applied."
 )
 
 
@@ -28,6 +29,9 @@ def leave(run: Run, name: str, topic: str, dry_run: bool, yes: bool) -> None:
 
     This deletes the group's positions, dead letters, override and options on TOPIC. Its other topics are not affected,
     and their consumers may keep running. It is refused while a consumer or poller of the group reads TOPIC.
+
+    The messages stay in TOPIC until its retention deletes them. A group that returns before then can get them again,
+    also those that were dead letters. If mirrors follow the group, run this at every site.
     """
     for each in (name, topic):
         required(each, writes=yes and not dry_run)
@@ -37,7 +41,7 @@ def leave(run: Run, name: str, topic: str, dry_run: bool, yes: bool) -> None:
             _print(run, plan, dry_run=dry_run)
             return
         run.printer.say(ON_RETURN)
-        confirm(f"Let {name} leave {topic}, and give up {_losses(plan)} permanently?", yes=yes)
+        confirm(f"Let {name} leave {topic}, and give up {_losses(plan)}?", yes=yes)
     done = run.writer.leave_topic(name, topic)
     _print(run, done, dry_run=False)
     if yes and done.was_member:

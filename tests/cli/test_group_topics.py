@@ -24,6 +24,8 @@ def test_leave_says_what_is_lost_and_asks(tallymq, server, monkeypatch):
     declined = tallymq("group", "leave", "shop", "clicks")
     assert "1,200 unread messages and 1 dead letter" in declined.err
     assert "starts like a new group" in declined.err
+    assert "former dead letters" in declined.err
+    assert "permanently" not in declined.err
     assert dry_runs(server) == [True]
 
     monkeypatch.setattr("sys.stdin", Terminal("y\n"))

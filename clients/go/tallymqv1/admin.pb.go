@@ -3906,7 +3906,8 @@ func (*DeleteGroupReply) Descriptor() ([]byte, []int) {
 
 // Takes a group off one topic, so that it no longer holds back that topic's retention. This deletes its positions, dead
 // letters, settings and options there. Rejected while a consumer or poller of the group reads the topic (GROUP_IN_USE).
-// A later consumer of the topic starts as one of a new group would. After TIMED_OUT the group still leaves.
+// A later consumer of the topic starts as one of a new group would, and can get the messages that were dead letters
+// again while the topic retains them. After TIMED_OUT the group still leaves.
 type LeaveTopicRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the group. [name, 1 to 255 bytes]
