@@ -44,7 +44,10 @@ def unpruned(dialect: str) -> Findings:
     )
     fix = (
         "Run `tallymq inbox prune DATABASE_URL --keep 30d --all-tables` regularly, with a time that is longer than "
-        "the topics' retention and the age of your backups. Delete the rows of a deleted group yourself."
+        "the topics' retention and the age of your backups. It keeps the rows of a deleted group or topic, and of a "
+        "topic that its group has left, because a group that returns needs them. Once no message that such a group has "
+        "applied can be delivered again, delete its rows: "
+        "`DELETE FROM tallymq_inbox WHERE consumer_group = 'GROUP' AND topic = 'TOPIC'`."
     )
     return [Finding("inbox", "advice", problem, fix)]
 

@@ -7,6 +7,7 @@ import pytest
 
 from tallymq import Tally
 from tallymq._base.records import outgoing
+from tallymq._db.steps import Statement
 from tallymq._outbox import rows as outbox
 from tallymq.cli.exits import Exit
 from tallymq.databases.schema import table_names
@@ -310,6 +311,28 @@ def test_a_large_inbox_is_found_while_its_rows_are_young(books, monkeypatch):
     run(books, sql(handled("bank", "a", 1), handled("bank", "b", 1), pruned("bank", "b", 1)))
     (found,) = advice(books.url(), "inbox")
     assert found.problem.endswith("more than 1 rows: 'bank' on 'a'.")
+
+
+@pytest.mark.long
+@pytest.mark.sample(1)
+def test_the_printed_statement_ends_the_advice_on_a_topic_that_a_group_has_left(books):
+    run(books, sql(handled("shop", "clicks", 40), handled("shop", "orders", 1)))
+    with Tally("memory://") as tally:
+        for topic in ("clicks", "orders"):
+            tally.admin.create_topic(topic)
+            tally.admin.create_group("shop", topic=topic)
+        tally.admin.leave_topic("shop", "clicks")
+        tally.admin.prune_tables(books.url(), keep="30d")
+    (found,) = advice(books.url(), "inbox")
+    assert found.problem.endswith("'shop' on 'clicks'.")
+    (statement,) = re.findall("`(DELETE .+?)`", found.fix)
+    run(books, sql(statement.replace("GROUP", "shop").replace("TOPIC", "clicks")))
+    assert advice(books.url(), "inbox") == []
+    assert [row[0] for row in run(books, topics_in_inbox())] == ["orders"]
+
+
+def topics_in_inbox():
+    return (yield Statement("SELECT topic FROM tallymq_inbox WHERE consumer_group = 'shop'")).rows
 
 
 def test_advice_changes_no_exit_code_and_reaches_programs_only_on_request(path, bare_cli):
