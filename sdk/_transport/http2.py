@@ -72,6 +72,18 @@ def _keep_alive(connection: socket.socket) -> None:
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, option), value)
 
 
+def _reason_of(error: OSError) -> str:
+    """Return in a few words why a connection attempt has failed."""
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused"
+    if isinstance(error, ssl.SSLError) or not error.errno:
+        return str(error) or "no answer"
+    # On Windows, `errno` is EINVAL for most network errors. Elsewhere asyncio's own text does not name the cause.
+    is_from_windows = getattr(error, "winerror", None) is not None
+    text = error.strerror if is_from_windows and error.strerror else os.strerror(error.errno)
+    return text.lower()
+
+
 class _Http2(H2Protocol):
     """One HTTP/2 connection. It is in `live` while its socket is open, and closes itself if pings go unanswered.
 
@@ -86,6 +98,8 @@ class _Http2(H2Protocol):
         self._doubt = doubt
         self._settled = asyncio.Event()
         self._error: BaseException | None = None
+        self._descriptor = -1
+        self._identity: os.stat_result | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
@@ -98,11 +112,13 @@ class _Http2(H2Protocol):
         self.connection._connection._frame_dispatch_table[GoAwayFrame] = self._goaway_received
         # The peer may have reset it already; connection_lost follows then.
         if (connection := transport.get_extra_info("socket")) is not None:
+            self._live.add(self)
+            with contextlib.suppress(OSError):
+                _keep_alive(connection)
+            # Only a forked child needs this. On Windows, which cannot fork, a socket is no file and fstat fails.
             with contextlib.suppress(OSError):
                 self._descriptor = connection.fileno()
                 self._identity = os.fstat(self._descriptor)
-                self._live.add(self)
-                _keep_alive(connection)
 
     def _settings_received(self, event: RemoteSettingsChanged) -> None:
         self.processor.process_remote_settings_changed(event)
@@ -196,7 +212,7 @@ class _Http2(H2Protocol):
         The null device takes its place. Were the number freed, the inherited transport could later close another file.
         """
         with contextlib.suppress(OSError):
-            if os.path.samestat(os.fstat(self._descriptor), self._identity):
+            if self._identity is not None and os.path.samestat(os.fstat(self._descriptor), self._identity):
                 with Path(os.devnull).open("rb") as null:
                     os.dup2(null.fileno(), self._descriptor, inheritable=False)
 
@@ -273,8 +289,7 @@ class Connection(Channel):
                 self.connect_reason = expiry
                 return
             self.connect_error = self._describe(str(error) or "no answer")
-            number = None if isinstance(error, ssl.SSLError) else error.errno
-            self.connect_reason = os.strerror(number).lower() if number else str(error) or "no answer"
+            self.connect_reason = _reason_of(error)
 
     @property
     def current(self) -> _Http2 | None:
