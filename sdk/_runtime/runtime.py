@@ -504,6 +504,9 @@ class Runtime:
             await self._home.close()
         checkers = [each for each in (self._reader, self._checker) if each is not None]
         await finish_within(settle_s(), (each.close() for each in checkers))
+        # The checkers have stopped their executors, so the pools are closed on the threads of the check functions.
+        sources = {self._registry.checker, *(spec.source for spec in self._registry.consumers)}
+        await finish_within(settle_s(), (each.close(self._for_functions) for each in sources if each is not None))
         await self.engine.close()
         await self.cluster.close()
         if self._health_server is not None:

@@ -19,6 +19,7 @@ from tallymq._db.sources import mysql_passwords, mysql_tls
 from tallymq._db.sources.by_url import MEMORY, in_memory, require_installed
 from tallymq._db.sources.source import Source
 from tallymq._sqlalchemy import separate_work  # noqa: F401 - its listeners must exist before a handler runs
+from tallymq._sqlalchemy.own_pool import OwnPool
 from tallymq._sqlalchemy.scoped import PinningRegistry, is_scoped
 from tallymq.exceptions import ConfigurationError
 
@@ -155,9 +156,13 @@ def from_url(given: urls.DatabaseUrl) -> Source:
         engine: Any = create_async_engine(url, connect_args=arguments)
     else:
         engine = create_engine(url, connect_args=arguments)
+    sync_engine = getattr(engine, "sync_engine", engine)
     if given.family in _MYSQL_FAMILIES:
-        event.listen(getattr(engine, "sync_engine", engine), "do_connect", _connect_mysql)
-    return _from_engine(engine)
+        event.listen(sync_engine, "do_connect", _connect_mysql)
+    source = _from_engine(engine)
+    pool = OwnPool(sync_engine)
+    source.close_pool = partial(greenlet_spawn, pool.close) if engine.dialect.is_async else pool.close
+    return source
 
 
 def _connect_mysql(dialect: Any, _record: object, positional: list[object], named: dict[str, Any]) -> Any:

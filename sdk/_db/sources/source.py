@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 from collections.abc import Callable
+from concurrent.futures import Executor
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
@@ -36,6 +38,8 @@ class Source:
         """Keeps the pool from lending a connection again. `give_back` must follow. The result may be awaitable."""
         self.close_kept: Callable[[], None] | None = None
         """Set if a framework keeps a connection for each thread after `give_back`. Closes the calling thread's."""
+        self.close_pool: Callable[[], Any] | None = None
+        """Set if the client has made the pool itself. Closes its connections. The result may be awaitable."""
         self.pool: object = self
         """The same for all sources that share a pool."""
         self.pool_size: Callable[[], int] | None = None
@@ -65,6 +69,15 @@ class Source:
     def gives_sessions(self) -> bool:
         """Whether it opens ORM sessions."""
         return self.engine_source is not None
+
+    async def close(self, executor: Executor) -> None:
+        """Close the connections of a pool that the client has made. The application's pools are left alone."""
+        if self.close_pool is None:
+            return
+        # A blocking driver may hang, so it runs in a thread. An async one only makes its awaitable there.
+        closing = await asyncio.wrap_future(executor.submit(self.close_pool))
+        if inspect.isawaitable(closing):
+            await closing
 
     def open_blocking(self) -> tuple[Adapter, Any]:
         """Return an adapter and a blocking connection. Raises ConfigurationError if the connection is async."""
