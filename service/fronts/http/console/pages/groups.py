@@ -240,8 +240,8 @@ async def _ask_leave(visit: Visit) -> Prompt:
     plan = [
         f"The group gives up {_losses(reply)}, and its override and options on this topic.",
         "The topic's retention no longer waits for the group. The group's other topics are not affected.",
-        "If the group reads the topic again, it starts like a new group. It can then get the unread messages and "
-        "former dead letters that the topic still has. An inbox still skips what it has applied.",
+        "If the group reads the topic again, it starts like a new group. An inbox still skips what it has applied.",
+        "It can then get the unread messages and former dead letters that the topic still has.",
     ]
     fields = [Field("confirm", f"Type {request.topic} to confirm", required=True)]
     title = f"Let {request.group} leave {request.topic}"
