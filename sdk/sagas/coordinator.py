@@ -22,6 +22,7 @@ from tallymq._consume.interceptor import Consuming, Failed
 from tallymq._db import steps as sql
 from tallymq._db.checker import Checker
 from tallymq._db.guard import call_for_effect, guard_of
+from tallymq._db.left_behind import LeftBehind
 from tallymq._db.status import GROUP_ENDING
 from tallymq._inbox.causes import cause_of
 from tallymq._produce.engine import Engine
@@ -312,8 +313,17 @@ class Coordinator:
     def consumer(self, make: Callable[[], Consuming], engine: Engine, checker: Checker | None) -> Consuming:
         """See `Interceptor`."""
         assert checker is not None
-        self._replies = Replies(engine, checker, make, self.reply_topic, self._rows, self.callbacks)
+        left_behind = LeftBehind(
+            checker, lambda _dialect: store.of_other_groups(self.group, self.name), self._describe_left_behind
+        )
+        self._replies = Replies(engine, checker, make, self.reply_topic, self._rows, self.callbacks, left_behind)
         return self._replies
+
+    def _describe_left_behind(self, group: str) -> str:
+        return (
+            f"Producer group {group} has unfinished sagas named {self.name} in this database, and none is moving. This "
+            f'client continues only those of {self.group}. If the service was renamed, give the client group="{group}".'
+        )
 
     def concerns(self, _message: Message) -> bool:
         """See `Interceptor`."""

@@ -12,6 +12,7 @@ from tallymq._base.failure_streak import FailureStreak
 from tallymq._base.tasks import stop_tasks
 from tallymq._consume.interceptor import Consuming
 from tallymq._db.checker import Checker
+from tallymq._db.left_behind import LeftBehind
 from tallymq._produce.engine import Engine
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE
@@ -37,6 +38,7 @@ class Replies:
         topic: str,
         rows: CallbackRows,
         callbacks: Collection[str],
+        left_behind: LeftBehind,
     ) -> None:
         self.engine = engine
         self._database = database
@@ -44,6 +46,7 @@ class Replies:
         self._topic = topic
         self._rows = rows
         self._callbacks = callbacks
+        self._left_behind = left_behind
         self._registered: set[str] | None = None
         self._consumer: Consuming | None = None
         self._leaving: asyncio.Task[None] | None = None
@@ -68,7 +71,7 @@ class Replies:
         """See `Consuming`. A process that leaves the replies to others is healthy."""
         consumer = self._consumer
         health = Health(is_live=True) if consumer is None else consumer.health()
-        failing = self._streak.health().problems
+        failing = self._streak.health().problems + self._left_behind.health().problems
         background = health.background_problems + failing
         return replace(health, problems=health.problems + failing, background_problems=background)
 
@@ -121,6 +124,7 @@ class Replies:
         try:
             self._registered = await self._database.run_in_time(lambda dialect: self._rows.register(dialect, own))
             has_requested = await self._request(await self._skipped(own))
+            await self._left_behind.check()
         except Exception as error:  # noqa: BLE001 - any driver error is retried
             log.warning("The callbacks of %s cannot be checked now: %s: %s", self._topic, type(error).__name__, error)
             self._streak.failed(error)

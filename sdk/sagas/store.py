@@ -6,6 +6,7 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from tallymq._db.left_behind import GROUPS_MAX, Work
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq.databases.schema import INSERT_OR_IGNORE
 from tallymq.proto import messaging_pb2
@@ -94,6 +95,16 @@ def _select(condition: str, values: Sequence[object], group: str, name: str, ord
     sql = f"SELECT {_COLUMNS} FROM tallymq_saga WHERE {condition} ORDER BY {order} LIMIT ?"  # noqa: S608 - constants
     found = yield Statement(sql, [*values, *given.values(), limit])
     return [_stored(row) for row in found.rows]
+
+
+def of_other_groups(group: str, name: str) -> Generator[Statement, Rows, Work]:
+    """Return the work of the other groups that have unfinished sagas of this name."""
+    found = yield Statement(
+        "SELECT producer_group, COUNT(*), MAX(changed_ms) FROM tallymq_saga "
+        "WHERE state IN (?, ?, ?, ?) AND saga_name = ? AND producer_group <> ? GROUP BY producer_group LIMIT ?",
+        [*UNFINISHED, name, group, GROUPS_MAX],
+    )
+    return {text(other): (count, changed_ms) for other, count, changed_ms in found.rows}
 
 
 def count_unfinished() -> Generator[Statement, Rows, dict[tuple[str, str, str], int]]:

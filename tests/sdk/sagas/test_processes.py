@@ -8,6 +8,7 @@ import sqlite3
 import pytest
 
 from tallymq import AsyncTally, Decline, Retry, SagaExists, Tally
+from tallymq._db import left_behind
 from tallymq.sagas import command_of, replies, timers
 from tests.support import replicas
 from tests.support.sdk import adapters
@@ -262,3 +263,22 @@ async def test_an_async_starter_searches_for_the_reply_and_then_times_out(world)
         await tally.start()
         await asyncio.to_thread(world.settle, HOUR_S)
     assert world.progress.reason == "timed out"
+
+
+def test_a_renamed_starter_names_the_sagas_of_its_old_group_until_they_end(world, monkeypatch, caplog):
+    monkeypatch.setattr(left_behind, "LOOK_S", 0)
+    deploy(world, "done")
+    world.start()
+    world.shop.close()
+    world.serve("a")
+    with Tally(world.place.url, service="store", database=f"sqlite:///{world.shop_path}") as renamed:
+        renamed.saga("order", [step("a")])
+        renamed.start()
+        (problem,) = wait_for("the problem", lambda: renamed.health().background_problems)
+        assert 'give the client group="shop"' in problem
+        assert problem in caplog.messages
+        assert world.progress.state == "running"
+
+        deploy(world, "done")
+        assert world.ends == ["done"]
+        wait_for("the end of the problem", lambda: not renamed.health().problems)
