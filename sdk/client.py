@@ -502,6 +502,25 @@ class Tally(Registry):
         """
         return self._host.health()
 
+    def flush(self, timeout_s: float = 5.0) -> bool:
+        """Wait until the broker has the decisions, and the outbox rows, of all transactions that have ended.
+
+        Call it before the process is frozen, or ends without `close`. It does not wait for open transactions or later
+        commits. With nothing to do it returns at once, and opens no connection.
+
+        Args:
+            timeout_s: The longest wait.
+
+        Returns:
+            Whether it has finished. False is no failure of a transaction, so do not repeat one. Its messages arrive
+            once a running process of the service answers their check or ships their rows.
+
+        Example:
+            if not tally.flush():
+                print("A message will be late")
+        """
+        return self._host.flush(self._timeout(timeout_s))
+
     def close(self) -> None:
         """Wait up to `shutdown_timeout_s` for handlers and unsent messages, then disconnect. Idempotent.
 

@@ -30,8 +30,8 @@ _ON_REPLICA = {"55000", 1792}
 """Further errors of a replica: PostgreSQL's WAL functions during recovery, and MySQL's read-only session."""
 
 
-async def probe(question: Awaitable[None], table: str, timeout_s: float = PROBE_S) -> None:
-    """Await a probe. Raise ConfigurationError for a missing table or right; only log an unavailable database."""
+async def probe(question: Awaitable[None], table: str, timeout_s: float = PROBE_S) -> bool:
+    """Await a probe, and return whether the database is available. Raises ConfigurationError for a table or right."""
     try:
         async with asyncio.timeout(timeout_s):
             await question
@@ -41,6 +41,8 @@ async def probe(question: Awaitable[None], table: str, timeout_s: float = PROBE_
         if wrong := misconfiguration(error, table):
             raise wrong from error
         log.warning("The database of %s is unavailable now: %s: %s", table, type(error).__name__, error)
+        return False
+    return True
 
 
 def misconfiguration(error: BaseException, table: str) -> ConfigurationError | None:

@@ -7,4 +7,5 @@ producer group work at a time. The table of the leases keeps its released name, 
 - `shipper` is the loop. `schedule` has the pauses between its rounds, and `pacing` the length of one under load.
 - Each round takes the lease (`leaseholder`, with the SQL in `leases`) and finds rows (`reading`). It publishes them
   through `shipping`, or through `halves` while a node is too old for that.
+- `other_groups` finds the rows that a renamed service has left behind.
 """

@@ -13,7 +13,8 @@ import contextlib
 import enum
 import logging
 import time
-from collections.abc import Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 
@@ -21,9 +22,11 @@ from tallymq._base.failure_streak import FailureStreak
 from tallymq._base.tasks import complete_all, stop_tasks
 from tallymq._db.checker import Checker
 from tallymq._db.errors import codes
+from tallymq._db.left_behind import LeftBehind
 from tallymq._db.reach import Reach
+from tallymq._db.steps import now_ms
 from tallymq._db.tables import is_refusal
-from tallymq._outbox import reading, rows, schedule
+from tallymq._outbox import other_groups, reading, rows, schedule
 from tallymq._outbox.fallback import Outbox, holding_topics, may_hold_keys, refresh_order
 from tallymq._outbox.halves import SKIP_S, HalfShipper, ShipperRuntime
 from tallymq._outbox.leaseholder import Leaseholder, LeaseState
@@ -80,6 +83,19 @@ class Phase(enum.Enum):
     """The task has ended, and `close` gives up the lease. `wake` itself warns of further rows."""
 
 
+@dataclass(slots=True)
+class _Writes:
+    """Counts the client's reports of new rows, so that a flush without any needs no query."""
+
+    unflushed_ms: int
+    """Rows from before this time were covered by a flush that has ended."""
+    reported: int = 0
+    flushing: int = 0
+    """The count at which the latest flush began."""
+    flushed: int = 0
+    """The count up to which the rows have left, or were set aside."""
+
+
 class Shipper:
     """The outbox shipper of one client. Runs on the engine's loop."""
 
@@ -90,6 +106,9 @@ class Shipper:
         self._checker = checker
         self._outbox = outbox
         self._reach = Reach(checker, ["tallymq_outbox"])
+        self.left_behind = LeftBehind(
+            checker, lambda _dialect: other_groups.waiting_rows(outbox.group), other_groups.describe
+        )
         self._is_primary = engine.settings.mode == "outbox"
         """Whether the outbox carries all messages, and not only those of an outage."""
 
@@ -103,6 +122,7 @@ class Shipper:
         """True during the pause after a round that has succeeded and left nothing to ship."""
         self._has_written = False
         """Whether this client has written rows: at all, or from CLOSING on, since that phase began."""
+        self._writes = _Writes(unflushed_ms=now_ms())
 
         self._rows_max = reading.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
@@ -130,6 +150,7 @@ class Shipper:
     def wake(self) -> None:
         """Poll now: this client has written rows."""
         self._has_written = True
+        self._writes.reported += 1
         self._schedule.wake_up.set()
         if self._phase is Phase.CLOSED:
             warn_of_unshipped_rows(self._outbox.group)
@@ -149,7 +170,13 @@ class Shipper:
     @property
     def is_woken(self) -> bool:
         """Whether the shipper will look for this client's rows again without a further `wake`. Thread-safe."""
-        return self._has_written and self._schedule.wake_up.is_set()
+        is_counted = self._writes.reported > self._writes.flushing
+        return self._has_written and is_counted and self._schedule.wake_up.is_set()
+
+    @property
+    def is_flushed(self) -> bool:
+        """Whether all rows that this client has written are known to have left the outbox."""
+        return self._writes.flushed == self._writes.reported
 
     @property
     def is_settled(self) -> bool:
@@ -160,6 +187,32 @@ class Shipper:
     def _linger_s(self) -> float:
         """How long the shipper keeps its lease after a shipment."""
         return schedule.LINGER_S if self._is_primary and self._phase is Phase.RUNNING else 0.0
+
+    async def flush(self, deadline: float) -> bool:
+        """Return whether any shipper has sent the rows that this client has written, by `deadline` (loop time)."""
+        if self.is_flushed:
+            return True
+        writes = self._writes
+        count = writes.reported
+        writes.flushing = count
+        since_ms = writes.unflushed_ms
+        began_ms = now_ms()
+        try:
+            async with asyncio.timeout_at(deadline):
+                up_to = await self._wait_for_rows()
+                has_left_rows = await self._checker.run(
+                    lambda _dialect: reading.has_rows_since(self._outbox.group, up_to, since_ms)
+                )
+        except Exception as error:  # noqa: BLE001 - no error may look like a failure of the caller's transaction
+            log.info("The outbox was not flushed: %s: %s", type(error).__name__, error)
+            return False
+        writes.flushed = max(writes.flushed, count)
+        writes.unflushed_ms = max(writes.unflushed_ms, began_ms)
+        # The process may be frozen or ended next. The next one to commit a row would then wait for the lease to expire.
+        with contextlib.suppress(Exception):
+            async with asyncio.timeout_at(deadline), self._stepping:
+                await self._lease.leave()
+        return not has_left_rows
 
     async def close(self, deadline: float) -> None:
         """Stop and release the lease. The next shipper completes an interrupted shipment.
@@ -173,7 +226,10 @@ class Shipper:
             self._phase = Phase.CLOSING
         must_drain = self._is_primary and self._has_written
         self._has_written = False
+        count = self._writes.reported
         leaves_rows = must_drain and not await self._drain(deadline)
+        if must_drain and not leaves_rows:
+            self._writes.flushed = count
         with contextlib.suppress(TimeoutError):
             # Let the running round finish, because an interrupted round would leave the lease locked.
             async with asyncio.timeout(0 if self._failed else RELEASE_S):
@@ -190,19 +246,25 @@ class Shipper:
 
     async def _drain(self, deadline: float) -> bool:
         """Wait until any shipper has sent the rows that exist now. Return False if that fails or takes too long."""
-        self._schedule.wake_up.set()
         failures = self._failures
         with contextlib.suppress(Exception):
             async with asyncio.timeout_at(deadline + RELEASE_S):
-                up_to = await self._checker.run(lambda _dialect: reading.newest())
-                while await self._checker.run(
-                    lambda _dialect: reading.has_rows(self._outbox.group, up_to, self._holding)
-                ):
-                    if self._failures > failures or self._engine.loop.time() >= deadline:
-                        return False
-                    await asyncio.sleep(2 * schedule.LINGER_POLL_S)
+                await self._wait_for_rows(lambda: self._failures > failures or self._engine.loop.time() >= deadline)
                 return True
         return False
+
+    async def _wait_for_rows(self, must_give_up: Callable[[], bool] = lambda: False) -> int:
+        """Wait until the rows that exist now are sent or set aside, and return their highest id.
+
+        Raises TimeoutError if it gives up, or a driver error.
+        """
+        self._schedule.wake_up.set()
+        up_to = await self._checker.run(lambda _dialect: reading.newest())
+        while await self._checker.run(lambda _dialect: reading.has_rows(self._outbox.group, up_to, self._holding)):
+            if must_give_up():
+                raise TimeoutError
+            await asyncio.sleep(2 * schedule.LINGER_POLL_S)
+        return up_to
 
     async def _run(self) -> None:
         has_failed_before = False
@@ -259,6 +321,7 @@ class Shipper:
 
     async def _step(self, is_woken: bool) -> bool:
         await self._reach.check()
+        await self.left_behind.check()
         for topic in list(self._created):
             retry = partial(rows.retry_topic, group=self._outbox.group, topic=topic, reason=Error.UNKNOWN_TOPIC.name)
             await self._checker.run_in_time(retry)

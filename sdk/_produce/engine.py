@@ -34,6 +34,7 @@ from tallymq._produce.dispatch import RESIZED, Dispatcher, close_error
 from tallymq._produce.keyless import KeylessQueues
 from tallymq._produce.linger import DecisionLinger
 from tallymq._produce.sequences import Shuffle
+from tallymq._produce.undecided import Undecided
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.attempts import STORES_AGAIN, copy_of, forbid_repeat
 from tallymq.exceptions import ClosedError, OutcomeUnknown, TallyError, Unavailable, refusal_error
@@ -64,6 +65,7 @@ class Engine:
         self.open_ids: set[str] = set()
         """The ids of the outbox shipper's half messages whose database transaction has not ended."""
         self.claims = Claims()
+        self.undecided = Undecided(cluster, lambda handle, commit: self.decide_soon([handle], commit=commit))
         self._breaker = CircuitBreaker(cluster) if self.settings.circuit_breaker else None
         self.on_new_instance: Callable[[], None] = lambda: None
         """Called when the instance id changes, so that the check sessions register the new one."""
@@ -160,6 +162,7 @@ class Engine:
         for handle in handles:
             item = self._decision(handle, commit, deadline)
             item.future.add_done_callback(functools.partial(answers.log_decision, handle))
+            self.undecided.sent(handle, commit, item.future)
             self._linger(handle.shard).add(item)
             self._sweep_soon()
             futures.append(item.future)
@@ -479,6 +482,11 @@ class Engine:
         if self._tasks or any(linger.items for linger in self._lingers.values()):
             return False
         return all(accumulator.is_idle for accumulator in self._accumulators.values())
+
+    async def flush(self, deadline: float) -> bool:
+        """Return whether the broker has the decisions of all ended transactions by `deadline` (loop time)."""
+        self._release_decisions()
+        return await self.undecided.wait(deadline)
 
     async def drain(self, deadline: float) -> None:
         """Wait until the engine is idle, or until `deadline` (loop time)."""

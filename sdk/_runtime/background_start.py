@@ -1,4 +1,4 @@
-"""With `fail_fast=False`, repeats a client's start in the background until the broker is there."""
+"""Repeats a client's start in the background: with `fail_fast=False`, or while a consumer must wait for a check."""
 
 from __future__ import annotations
 
@@ -28,17 +28,22 @@ class BackgroundStart:
 
     async def run(self, start: Callable[[], Awaitable[None]]) -> None:
         """Begin to start, unless that is under way. Raises an early error that no outage explains."""
-        if self._task is None or self._task.done():
-            self._task = asyncio.create_task(self._repeat(start))
+        task = self.begin(start)
         self._is_awaited = True
         try:
-            await asyncio.wait([self._task], timeout=WAIT_S)
+            await asyncio.wait([task], timeout=WAIT_S)
         finally:
             self._is_awaited = False
-        if self._task.cancelled():
+        if task.cancelled():
             raise ClosedError("The client is closed.")
-        if self._task.done():
-            self._task.result()
+        if task.done():
+            task.result()
+
+    def begin(self, start: Callable[[], Awaitable[None]]) -> asyncio.Task[None]:
+        """Begin to start, unless that is under way, and return the task."""
+        if self._task is None or self._task.done():
+            self._task = asyncio.create_task(self._repeat(start))
+        return self._task
 
     async def close(self) -> None:
         """Stop trying."""

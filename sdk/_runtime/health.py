@@ -45,6 +45,11 @@ async def watch_broker(routes: Routes) -> None:
             routes.refresh_soon()
 
 
+def remarks(health: Health) -> str:
+    """Return the lines that a probe shows although it succeeds."""
+    return "".join(f"{without_cause(each)}\n" for each in health.background_problems)
+
+
 def health_server(health: Callable[[], Health]) -> MetricsServer:
     """Return a server whose /health is for a liveness probe, and whose /ready is for a readiness probe."""
 
@@ -55,5 +60,5 @@ def health_server(health: Callable[[], Health]) -> MetricsServer:
         page=lambda: page_of(METRICS, {}, [int(health().is_ready)]),
         problem=lambda: "" if health().is_live else problems(),
         readiness_problem=lambda: "" if health().is_ready else problems(),
-        remarks=lambda: "".join(f"{without_cause(each)}\n" for each in health().background_problems),
+        remarks=lambda: remarks(health()),
     )

@@ -48,6 +48,8 @@ class Host:
         self._thread: threading.Thread | None = None
         self._runtime: Runtime | None = None
         self._closed = False
+        self._was_flushed = True
+        """Whether the last runtime that was closed had nothing left to send."""
         _hosts.add(self)
         watch_fork(self)
 
@@ -68,6 +70,18 @@ class Host:
         if (runtime := self._runtime) is not None:
             return runtime.health()
         return CLOSED if self._closed else NOT_STARTED
+
+    def flush(self, timeout_s: float) -> bool:
+        """Flush the runtime, without opening one. Raises ConfigurationError on the engine's own loop."""
+        notice_fork()
+        self._reject_own_thread()
+        runtime = self._runtime
+        if runtime is None:
+            return self._was_flushed
+        try:
+            return runtime.cluster.mailbox.call(runtime.flush(timeout_s))
+        except ClosedError:
+            return runtime.is_flushed
 
     def serve(self, call: EngineCall) -> object:
         """Execute an engine call that a flow has yielded on the caller's thread."""
@@ -160,6 +174,7 @@ class Host:
             try:
                 if self._runtime is not None:
                     self._runtime.cluster.mailbox.call(self._runtime.close())
+                    self._was_flushed = self._runtime.is_flushed
             finally:
                 self._stop()
 
@@ -167,6 +182,7 @@ class Host:
         """Reset in a forked child, where the parent's thread does not exist and its locks may be held."""
         self._lock = None
         self._gate = threading.Lock()
+        self._was_flushed = True
         if self._greenlet_loop is not None:
             self._greenlet_loop.abandon()
         if self._runtime is not None:

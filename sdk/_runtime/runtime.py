@@ -51,7 +51,7 @@ from tallymq._runtime.health import (
     rejected,
     watch_broker,
 )
-from tallymq._runtime.renaming import refuse_renamed
+from tallymq._runtime.renaming import CheckPostponed, RenameCheck
 from tallymq._runtime.topics import DeclaredTopics
 from tallymq._transactions.checks import CheckFunction, Checks
 from tallymq._transactions.cross_shard import CrossShardPreparer, may_pass_delayed
@@ -92,10 +92,10 @@ def _unchanged(outgoing: Outgoing) -> Outgoing:
     return outgoing
 
 
-async def _probe_as_handler(spec: ConsumerSpec, timeout_s: float) -> None:
+async def _probe_as_handler(spec: ConsumerSpec, timeout_s: float) -> bool:
     worker = Worker(spec, 0)
     try:
-        await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
+        return await probe(worker.probe_inbox(), "tallymq_inbox", timeout_s)
     finally:
         await worker.close(wait=False)
 
@@ -159,6 +159,8 @@ class Runtime:
         self._isolation = Isolation()
         self._upkeep = Upkeep(self.cluster)
         self._started: dict[int, Consuming] = {}
+        self._unstarted: dict[int, str] = {}
+        """Why the check for a rename keeps a consumer from starting, by the consumer's number."""
         self._pullers: set[Puller] = set()
         self._has_claims = False
         self._has_started = False
@@ -199,10 +201,18 @@ class Runtime:
 
     async def start(self, timeout_s: float) -> None:
         """Start now or, without `fail_fast`, as soon as the broker allows. Raises TallyError."""
-        if self._registry.settings.fail_fast:
-            await self._start(timeout_s)
-        else:
-            await self._background_start.run(partial(self._start, timeout_s))
+        start = partial(self._start, timeout_s)
+        if not self._registry.settings.fail_fast:
+            await self._background_start.run(start)
+            return
+        # Two attempts at once could start a consumer twice.
+        await self._background_start.close()
+        try:
+            await start()
+        except CheckPostponed:
+            # An outage of the database has never failed a start.
+            if self._closing is None:
+                self._background_start.begin(start)
 
     async def _start(self, timeout_s: float) -> None:
         """Wait for a check session, then start the consumers that are not yet running. Raises TallyError."""
@@ -227,28 +237,48 @@ class Runtime:
                 ) from None
         await self._topics.ensure_all(deadline)
         self._share_pools()
-        for number, registered in enumerate(self._registry.consumers):
-            if number not in self._started:
-                spec = await _with_inbox_kind(registered, probe_s())
-                await self._probe_inbox(spec, probe_s())
-                await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
-                own = {spec.group, *self._registry._groups.get(spec.topic, ())}
-                await refuse_renamed(self.cluster, spec, own, self._executor, probe_s())
-                sender = self._registry._sender(self, spec.source)
-                interceptor = self._registry._interceptor(spec)
-                pool = spec.source and spec.source.pool
-                spec = replace(spec, sender=sender, interceptor=interceptor, keepalive=self._registry._keepalive)
-                spec = replace(spec, pool_queue=self._pool_queues.get(pool), peers=self._peers[pool])
-                make = partial(Consumer, self.engine, spec, self._isolation)
-                consumer = interceptor.consumer(make, self.engine, self._checker)
-                await consumer.start(deadline)
-                self._started[number] = consumer
-                if spec.source is not None and self._closing is None:
-                    self._upkeep.add(spec.source, spec.group, spec.topic)
+        await self._start_consumers(deadline, probe_s)
         self._has_started = True
         has_nodes = self.cluster.settings.transport.has_nodes
         if self._watches_broker and has_nodes and not (self._broker_watch or self._closing):
             self._broker_watch = asyncio.create_task(watch_broker(self.cluster.routes))
+
+    async def _start_consumers(self, deadline: float, probe_s: Callable[[], float]) -> None:
+        """Start the consumers that are not yet running. Raises TallyError; CheckPostponed after starting the others."""
+        renames = RenameCheck(self.cluster, self._executor)
+        postponed: CheckPostponed | None = None
+        for number, registered in enumerate(self._registry.consumers):
+            if number in self._started:
+                continue
+            spec = await _with_inbox_kind(registered, probe_s())
+            has_database = await self._probe_inbox(spec, probe_s())
+            await probe(self._upkeep.probe(spec.source), "tallymq_pruned", probe_s())
+            own = {spec.group, *self._registry._groups.get(spec.topic, ())}
+            try:
+                await renames.require_same_name(spec, own, probe_s(), has_database=has_database)
+            except TallyError as error:
+                self._unstarted[number] = str(error)
+                if not isinstance(error, CheckPostponed):
+                    raise
+                postponed = error
+            else:
+                self._unstarted.pop(number, None)
+                await self._start_consumer(number, spec, deadline)
+        if postponed is not None:
+            raise postponed
+
+    async def _start_consumer(self, number: int, spec: ConsumerSpec, deadline: float) -> None:
+        sender = self._registry._sender(self, spec.source)
+        interceptor = self._registry._interceptor(spec)
+        pool = spec.source and spec.source.pool
+        spec = replace(spec, sender=sender, interceptor=interceptor, keepalive=self._registry._keepalive)
+        spec = replace(spec, pool_queue=self._pool_queues.get(pool), peers=self._peers[pool])
+        make = partial(Consumer, self.engine, spec, self._isolation)
+        consumer = interceptor.consumer(make, self.engine, self._checker)
+        await consumer.start(deadline)
+        self._started[number] = consumer
+        if spec.source is not None and self._closing is None:
+            self._upkeep.add(spec.source, spec.group, spec.topic)
 
     @property
     def _watches_broker(self) -> bool:
@@ -275,7 +305,7 @@ class Runtime:
         consumers = list(self._started.values())
         parts = [consumer.health() for consumer in consumers]
         if not self._has_started or len(consumers) < len(self._registry.consumers):
-            parts.append(NOT_STARTED)
+            parts += [NOT_STARTED, Health(is_live=True, problems=tuple(self._unstarted.values()))]
         if self._sessions is not None and not self._sessions.is_open:
             parts.append(NO_SESSION)
         if self._watches_broker and self.cluster.routes.unreachable_since is not None:
@@ -284,6 +314,8 @@ class Runtime:
         rejection = self.cluster.routes.rejection
         if rejection and (self._watches_broker or any(part.problems for part in parts)):
             parts.append(rejected(rejection.error))
+        if self._shipper is not None:
+            parts.append(self._shipper.left_behind.health())
         return combined([*parts, *(each.health() for each in self._streaks())])
 
     def _streaks(self) -> list[FailureStreak]:
@@ -323,13 +355,15 @@ class Runtime:
         if source is not None and self._closing is None:
             self._upkeep.add(source, group, topic)
 
-    async def _probe_inbox(self, spec: ConsumerSpec, timeout_s: float) -> None:
+    async def _probe_inbox(self, spec: ConsumerSpec, timeout_s: float) -> bool:
+        """Return False if the consumer's database is unavailable. Raises ConfigurationError."""
         source: Source | None = spec.source
-        if source is not None and source.gives_sessions:
+        if source is None:
+            return True
+        if source.gives_sessions:
             # Only a session knows its database, so probe it the way a handler would use it.
-            await _probe_as_handler(spec, timeout_s)
-        elif source is not None:
-            await probe(Checker(source, self._executor).run(probe_inbox), "tallymq_inbox", timeout_s)
+            return await _probe_as_handler(spec, timeout_s)
+        return await probe(Checker(source, self._executor).run(probe_inbox), "tallymq_inbox", timeout_s)
 
     async def admit(self, own: Identity, timeout_s: float) -> None:
         """Raise ConfigurationError if a transaction runs in another database than the checks. See `Home.admit`."""
@@ -451,8 +485,23 @@ class Runtime:
     async def leave_to_check(self, handles: Sequence[HalfHandle]) -> None:
         """The database's outcome is unknown: leave half messages to the check, and outbox rows to the shipper."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
+        self.engine.undecided.leave(handles)
         if not handles:
             self.wake_shipper()
+
+    async def flush(self, timeout_s: float) -> bool:
+        """Return whether the broker has the decisions and the outbox rows of all ended transactions in time."""
+        if self.engine.closed:
+            return self.is_flushed
+        deadline = self.engine.loop.time() + timeout_s
+        if self._shipper is None:
+            return await self.engine.flush(deadline)
+        return all(await asyncio.gather(self.engine.flush(deadline), self._shipper.flush(deadline)))
+
+    @property
+    def is_flushed(self) -> bool:
+        """Whether a flush would have nothing to wait for."""
+        return not self.engine.undecided and (self._shipper is None or self._shipper.is_flushed)
 
     def _is_settled(self, streams: int) -> bool:
         """Return whether the client has no work in progress, given its number of listening streams. Thread-safe."""

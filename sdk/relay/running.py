@@ -12,6 +12,7 @@ from collections.abc import Generator
 from tallymq._base.metrics_server import MetricsServer
 from tallymq._base.tasks import stop_tasks
 from tallymq._db.steps import Rows, Statement
+from tallymq._runtime.health import remarks
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.signals import on_sigterm
 from tallymq.client import Tally
@@ -64,7 +65,8 @@ async def _start(
     intake = Intake(runtime.engine, polling, table, group, runtime.wake_shipper)
     metrics = Metrics(intake, counting, table, group)
     if listener is not None:
-        server = await MetricsServer(metrics.page, metrics.problem).start(listener)
+        pages = MetricsServer(metrics.page, metrics.problem, remarks=lambda: remarks(runtime.health()))
+        server = await pages.start(listener)
         stack.callback(server.close)
     tasks = [asyncio.create_task(intake.run()), asyncio.create_task(metrics.run())]
 

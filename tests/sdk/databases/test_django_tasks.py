@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 from celery import Celery
+from django.conf import settings
 from django.core import checks
 from django.core.management import CommandError, call_command
 from django.db import connections, transaction
@@ -120,6 +121,22 @@ def test_a_task_runs_if_and_only_if_its_transaction_commits(shop: Shop) -> None:
     for unknown in (withdrawn.id, "", "\0", "é" * 99):
         with pytest.raises(TaskResultDoesNotExist):
             echo.get_result(unknown)
+
+
+@pytest.mark.parametrize("mode", ["half", "outbox"])
+def test_a_task_waits_through_a_rename_and_runs_once_under_its_old_group(shop: Shop) -> None:
+    waiting = shop.jobs.echo.enqueue("before")
+    assert shop.tally.flush(WAIT_S)
+    assert len(shop.place.messages(TOPIC)) == 1
+
+    with override_settings(TALLYMQ={**settings.TALLYMQ, "SERVICE": "store", "GROUP": ""}):
+        shop.work()
+        assert shop.advance(60, waiting) == ["READY"]
+        shop.tally.consumers.clear()
+    with override_settings(TALLYMQ={**settings.TALLYMQ, "SERVICE": "store", "GROUP": "shop"}):
+        shop.work()
+        assert shop.advance(0, waiting) == ["SUCCESSFUL"]
+    assert shop.jobs.calls == [("before",)]
 
 
 @pytest.mark.parametrize(("step", "calls"), [("prepared", []), ("database_commit", [()])])

@@ -1,17 +1,20 @@
 """With several producer groups in one database, a key keeps its order whichever group ships it."""
 
+import contextlib
+
 import pytest
 
-from tallymq import DeliveryPath
+from tallymq import DeliveryPath, Tally
 from tallymq._base.records import outgoing
+from tallymq._db import left_behind
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.checker import Checker
-from tallymq._outbox import leases, reading
+from tallymq._outbox import leases, other_groups, reading
 from tallymq._outbox import rows as outbox
 from tests.support.nodes import Cluster
 from tests.support.sdk.banks import Bank, ask
 from tests.support.sdk.checks import Database
-from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, put, spend
+from tests.support.sdk.outbox import FOR_EVER_S, ROWS, Seen, client, outbox_client, put, spend
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.sample(1, rest="long")
@@ -92,3 +95,45 @@ async def test_what_is_held_back_by_its_topic_does_not_hide_the_others(database:
     lease = await checker.run(lambda dialect: leases.claim(dialect, "bank", "bank", ["not-led"]))
     assert lease is not None
     assert [row.outgoing.topic for row in lease.rows] == ["led"]
+
+
+@pytest.fixture
+def quick_looks(monkeypatch, quick_retries):
+    monkeypatch.setattr(left_behind, "LOOK_S", 0)
+
+
+@pytest.mark.usefixtures("quick_looks")
+def test_a_renamed_sender_names_the_rows_of_its_old_group_until_they_are_sent(memory_broker, path, caplog) -> None:
+    put(path, "shop", ("transfers", "old", "key"))
+    with outbox_client(memory_broker, path) as renamed:
+        spend(renamed, path, "transfers", "new", "key")
+        renamed.start()
+        (problem,) = wait_for("the problem", lambda: renamed.health().problems)
+        assert "tallymq relay DATABASE_URL --group shop" in problem
+        assert problem in caplog.messages
+        assert renamed.health().is_ready
+        assert memory_broker.messages("transfers") == []
+
+        with Tally(memory_broker.url, group="shop", checker=f"sqlite:///{path}", mode="outbox") as old:
+            old.start()
+            wait_for("the end of the problem", lambda: not renamed.health().problems)
+            wait_for("an empty outbox", lambda: ask(path, ROWS) == [(0,)])
+    assert [each.text() for each in memory_broker.messages("transfers")] == ["old", "new"]
+
+
+async def test_the_work_of_another_group_changes_while_its_shipper_runs(database: Database, checker: Checker) -> None:
+    def look():
+        return checker.run(lambda _dialect: other_groups.waiting_rows("b"))
+
+    with contextlib.closing(database.connect()) as connection:
+        adapter = adapter_of(connection)
+        for group in ("a", "b", "c", "refused"):
+            drive(adapter, connection, outbox.defer(group, [outgoing("t", b"")]))
+        connection.cursor().execute("UPDATE tallymq_outbox SET refusal = 'X' WHERE producer_group = 'refused'")
+        adapter.commit(connection)
+    before = await look()
+    await checker.run(lambda dialect: leases.claim(dialect, "c", "its shipper", ["t"]))
+    after = await look()
+    assert set(before) == {"a", "c"}
+    assert after["a"] == before["a"]
+    assert after["c"] != before["c"]

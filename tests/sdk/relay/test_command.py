@@ -11,7 +11,7 @@ from tests.support.cli.outcome import Tallymq
 from tests.support.nodes import Cluster
 from tests.support.ports import free_port
 from tests.support.sdk.outbox import Seen, numbers_of, put
-from tests.support.sdk.relay import INSERT, Db, Start, every_dialect, scrape
+from tests.support.sdk.relay import INSERT, Db, Start, every_dialect, page, scrape
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.sample(1, rest="long")
@@ -43,6 +43,24 @@ def test_each_row_arrives_once_and_in_key_order_while_relays_are_killed(
     with Seen(cluster, topic) as seen:
         wait_for("the last message of each key", lambda: sum(n == -1 for _key, n in seen.bodies[:]) == 7)
         assert numbers_of(seen.bodies) == {f"k{n}": [*range(n, sent, 7), -1] for n in range(7)}
+
+
+@pytest.mark.long
+def test_a_relay_names_the_rows_of_another_group_and_leaves_them_to_its_relay(
+    db: Db, start: Start, cluster: Cluster, topic: str, log: Path
+) -> None:
+    put(Path(db.url.removeprefix("sqlite:///")), "shop", (topic, "old", "k"))
+    db.do(INSERT + f"""('{topic}', 'k', '"new"')""")
+    port = free_port()
+    start(cluster.addresses, "--group", "store", "--listen-http", f"127.0.0.1:{port}")
+    cure = "tallymq relay DATABASE_URL --group shop"
+    wait_for("the cure in health", lambda: cure in page(port, "/health"))
+    assert cure in log.read_text()
+
+    start(cluster.addresses, "--group", "shop")
+    wait_for("an empty outbox", lambda: db.count("tallymq_messages") == db.count("tallymq_outbox") == 0)
+    wait_for("health without a remark", lambda: page(port, "/health") == "ok\n")
+    assert db.count("tallymq_rejected") == 0
 
 
 @pytest.mark.long

@@ -64,35 +64,6 @@ def test_the_specific_arguments_override_the_defaults(place, bank):
     assert (tally.settings.group, ask(b, "SELECT consumer_group FROM tallymq_inbox")) == ("old", [("older",)])
 
 
-def test_a_renamed_service_does_not_apply_its_topic_again(place, path):
-    def consume(name, group=""):
-        with service(place.url, path, name) as tally:
-            tally.consumer("transfers", group=group)(credit)
-            tally.start()
-            tally.publish("transfers", 100, key="it")
-            place.wait_until_idle()
-        return balance(path)
-
-    assert consume("old") == 1100
-    with pytest.raises(ConfigurationError, match='group="old" to continue'):
-        consume("new")
-    assert consume("new", group="old") == 1200
-    assert consume("new", group="new") == 1500
-    assert consume("new") == 1600
-
-
-def test_workers_of_one_program_may_start_its_groups_in_any_order(place, path):
-    for group in ("audit", "bank"):
-        with service(place.url, path) as tally:
-            tally.consumer("transfers")(credit)
-            tally.consumer("transfers", group="audit")(lambda _message, _db: None)
-            tally.consumers[:] = [each for each in tally.consumers if each.group == group]
-            tally.start()
-            tally.publish("transfers", 100, key="it")
-            place.wait_until_idle()
-    assert balance(path) == 1200
-
-
 def test_a_worker_without_the_check_function_does_not_roll_back(place, path):
     with service(place.url, path) as worker:
         worker.start()

@@ -90,12 +90,16 @@ def headers_of(record) -> dict[str, bytes]:
     return {each.name: each.value for each in record.headers if each.name != RELAYED_HEADER}
 
 
-def scrape(port: int) -> dict[str, float]:
+def page(port: int, path: str) -> str:
+    """Return a page of a relay, or "" unless it answers with success."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
-        with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(
-            f"http://127.0.0.1:{port}/metrics", timeout=30
-        ) as reply:
-            families = text_string_to_metric_families(reply.read().decode())
+        with opener.open(f"http://127.0.0.1:{port}{path}", timeout=30) as reply:
+            return reply.read().decode()
     except OSError:
-        return {}
+        return ""
+
+
+def scrape(port: int) -> dict[str, float]:
+    families = text_string_to_metric_families(page(port, "/metrics"))
     return {each.name.removeprefix("tallymq_relay_"): each.value for family in families for each in family.samples}
