@@ -19,6 +19,7 @@ from tallymq.cli.group_options import FILTER_COLUMNS, OPTION_COLUMNS, group_flag
 from tallymq.cli.group_reset import RESET_COLUMNS, reset, reset_item
 from tallymq.cli.group_unfinished import print_oldest, retry, unfinished
 from tallymq.cli.printer import Column, Item, item_of, renamed
+from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.values import show_duration, show_size, valid_text
 from tallymq.proto.refusals import Error
 
@@ -176,6 +177,7 @@ def _update(run: Run, name: str, flags: Item, *, create: bool = False) -> None:
     if not flags.get("topic") and (flags.get("tags") is not None or flags.get("where") is not None):
         raise click.UsageError("A filter applies to one topic: give --topic.")
     reply = run.writer.change_group(name, flags, create=create)
+    warn_of_slips(run.printer, f"Group {name} on {flags['topic']}", flags)
     if reply.missing_shards:
         run.printer.say(f"Shard {', '.join(map(str, reply.missing_shards))} gets the change once it has a leader.")
     _print_group(run, reply)

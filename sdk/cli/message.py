@@ -26,6 +26,7 @@ from tallymq.cli.failure import Failure, required
 from tallymq.cli.printer import Column, Item, item_of, renamed, show
 from tallymq.cli.publish import BATCH_BYTES_MAX, LinePublisher, publish_one
 from tallymq.cli.record import delivery_items, show_body, show_headers, stored_item
+from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.tail import Tail
 from tallymq.cli.trace import trace
 from tallymq.cli.values import duration, header, identity, moment, start_position, timeout, valid_text
@@ -297,5 +298,6 @@ def consume(
     if broadcast == (group is not None):
         raise click.UsageError("Give either --group or --broadcast.")
     options = SubscribeOptions(start_at=start_at, tags=tags, where=where, broadcast=broadcast)
+    warn_of_slips(run.printer, f"Group {group} on {topic}" if group else f"Topic {topic}", {"tags": tags})
     idle_s = idle_timeout / 1000 if idle_timeout else None
     Consumption(run, raw=raw).consume(topic, group or "", options, count, idle_s)

@@ -14,6 +14,7 @@ from tallymq.cli.database_url import URL_VARIABLE, given_url, url_argument, url_
 from tallymq.cli.failure import usage_errors
 from tallymq.cli.listening import listening
 from tallymq.cli.relay import listen_option, logging_to_stderr
+from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.values import duration, valid_text
 
 
@@ -119,6 +120,7 @@ def sink(
     zone = None if time_zone is None else zone_named(time_zone)
     if time_zone is not None and zone is None:
         raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
+    warn_of_slips(run.printer, f"Group {group} on {topic}", options)
     units = {key_of(field): unit for field, unit in time_unit}
     if reading in READING_OF_RELEASE:
         reading = READING_OF_RELEASE[reading]

@@ -12,6 +12,7 @@ from tallymq._base.formats import size_text
 from tallymq.admin import Account, QuotaChanges, Quotas
 from tallymq.cli.command import Command, Group, Run, delete_each, names_to_delete, parameters, pass_run
 from tallymq.cli.printer import Column, Item, item_of
+from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.values import byte_rate, rate, size, valid_text
 
 _OFF = ("off", "none")
@@ -105,6 +106,8 @@ def create(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     found = run.writer.create_tenant(name, **quotas)
     if any(value is not None and value != getattr(found.quotas, field) for field, value in quotas.items()):
         run.printer.say(f"Tenant {found.name} already exists with other quotas. `tallymq tenant update` changes them.")
+    else:
+        warn_of_slips(run.printer, f"Tenant {found.name}", quotas, found.usage)
     run.printer.one(quota_item(found), QUOTA_COLUMNS)
 
 
@@ -116,7 +119,9 @@ def update(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     """Change the quotas of the tenant NAME that are given, and keep the others. A lower quota deletes nothing."""
     if all(value is None for value in quotas.values()):
         raise click.UsageError("Give a quota to change.")
-    run.printer.one(quota_item(run.writer.update_tenant(name, **quotas)), QUOTA_COLUMNS)
+    found = run.writer.update_tenant(name, **quotas)
+    warn_of_slips(run.printer, f"Tenant {found.name}", quotas, found.usage)
+    run.printer.one(quota_item(found), QUOTA_COLUMNS)
 
 
 @tenant.command("list", examples=("tallymq tenant list",))
@@ -172,6 +177,7 @@ def user_quota(run: Run, /, name: str, **quotas: Unpack[QuotaChanges]) -> None:
     """
     is_change = any(value is not None for value in quotas.values())
     found = run.writer.update_user_quotas(name, **quotas) if is_change else run.reader.describe_user_quotas(name)
+    warn_of_slips(run.printer, f"User {name}", quotas, found.usage)
     run.printer.one(usage_item(found) if run.printer.for_programs else _usage_row(found), USAGE_COLUMNS)
 
 
@@ -189,6 +195,7 @@ def _defaults_command(kind: Literal["tenant", "user"]) -> click.Command:
         found = (
             run.writer.update_default_quotas(kind, **quotas) if is_change else run.reader.describe_default_quotas(kind)
         )
+        warn_of_slips(run.printer, f"Each new {kind}", quotas)
         run.printer.one(_limits(found), QUOTA_COLUMNS[1:])
 
     return defaults

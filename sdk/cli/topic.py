@@ -20,6 +20,7 @@ from tallymq.cli.command import Group, Run, confirm, delete_each, names_to_delet
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, refused_here, required
 from tallymq.cli.printer import Column, Item, item_of, renamed
+from tallymq.cli.slips import warn_of_slips
 from tallymq.cli.topic_purge import purge
 from tallymq.cli.values import duration, duration_between, length, rate, show_duration, show_size, size, valid_text
 from tallymq.proto.refusals import Error
@@ -188,6 +189,7 @@ def create(
                 if is_same_kind and found.queue_count < (queues or 0):
                     failure.hint = f"To add queues, run `tallymq topic update {name} --queues {queues}`."
         raise
+    warn_of_slips(run.printer, f"Topic {name}", asked)
     if differences := _differences(made, asked):
         run.printer.say(f"Topic {name} already exists and was not changed: {differences}.")
     run.printer.one(topic_item(made), _columns(made))
@@ -268,6 +270,7 @@ def update(run: Run, /, name: str, dry_run: bool, yes: bool, **fields: Any) -> N
         for key, (option, show_value) in _OPTIONS.items()
         if before[key] != after[key]
     ]
+    warn_of_slips(run.printer, f"Topic {name}", fields)
     if set(new.queue_shards) - set(old.queue_shards):
         run.printer.say(f"Warning: Some of the new queues are on shards that the topic did not use. {FIXED_SENDERS}")
     if dry_run:
