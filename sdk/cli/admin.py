@@ -13,8 +13,10 @@ from tallymq._base.settings import Settings
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import Reply
 from tallymq._transport.servers import Servers
+from tallymq.admin._calls import operation
 from tallymq.admin._extended import ExtendedAdmin
 from tallymq.admin._nodes import path_of
+from tallymq.admin.results import GroupStatus, group_status_of
 from tallymq.cli.failure import failure_of_call
 from tallymq.exceptions import TallyError
 
@@ -71,6 +73,13 @@ class CommandAdmin(ExtendedAdmin):
         self._loop = loop
         self._writes = writes
         self._timeout = lambda timeout_s: timeout_s or loop.settings.timeout_s
+
+    @operation
+    async def describe_group_and_start(self, name: str) -> tuple[GroupStatus, bool]:
+        """Like `describe_group`. Also return whether it is certain that the group has never been given a message."""
+        reply = await self._get_group(name, None)
+        is_unstarted = not reply.missing_shards and all(queue.unstarted for queue in reply.group.queues)
+        return group_status_of(reply.group, reply.missing_shards), is_unstarted
 
     def _run(self, start: Callable[[ClusterAccess], Coroutine[Any, Any, object]]) -> object:
         return self._loop.run(start, writes=self._writes)

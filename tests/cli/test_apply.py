@@ -2,6 +2,7 @@
 
 import re
 import secrets
+import shlex
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -10,12 +11,14 @@ import pytest
 
 from tallymq import Retry, Tally
 from tallymq.admin import AccessKey, Grant
+from tallymq.cli import progress
 from tallymq.cli.apply import files
 from tallymq.exceptions import Unauthenticated
 from tests.support.cli.outcome import Outcome, Tallymq
 from tests.support.credentials import enable_authorization
 from tests.support.nodes import Cluster
 from tests.support.paths import ROOT
+from tests.support.waiting import wait_for
 
 GUIDE = (ROOT / "docs/guides/apply.md").read_text("utf-8")
 HASH = "0" * 64
@@ -51,6 +54,9 @@ class Site:
         repeat = self.apply(*texts, flags="--dry-run")
         assert repeat.code == 0, repeat.out + repeat.err
         return applied
+
+    def warnings(self, *texts: str, key: str = "root.key") -> list[str]:
+        return self.apply(*texts, flags="--dry-run -o json", key=key).data["warnings"]
 
     def expect_no_audit_record(self, *texts: str, key: str = "root.key") -> None:
         before = self._audited_until_now()
@@ -362,6 +368,118 @@ def test_a_misspelled_override_gets_a_warning_until_its_object_exists(site):
         f"{later} declares a new group {site.name}-biling. Is it meant to override {site.name}-billing?",
     ]
     assert site.apply(*texts, flags="-o json").data["warnings"] == []
+
+
+LOSING_SETTINGS = [
+    pytest.param('[groups."$.g".topics.$]\ntags = "paid || refunded"', id="tags"),
+    pytest.param("""[groups."$.g".topics.$]\nwhere = '''"a b" = 'x' '''""", id="where"),
+    pytest.param('[groups."$.g"]\nexpire-after = "1d2h3m"', id="expire-after"),
+    pytest.param('[topics.$]\nretention-bytes = "1GB"', id="retention-bytes"),
+]
+BEFORE_THE_COMMIT = '[topics.$]\n[groups."$.g"]\ntopics = ["$"]'
+
+
+@pytest.mark.parametrize("commit", LOSING_SETTINGS)
+@pytest.mark.sample(1, rest="long")
+def test_a_reverted_setting_is_a_warning_whose_two_cures_work(site, commit):
+    site.expect_applied(BEFORE_THE_COMMIT, commit)
+    reverted = site.expect_applied(BEFORE_THE_COMMIT)
+    assert "matches" not in reverted.err
+    assert "1 warning" in reverted.err
+    (warning,) = site.warnings(BEFORE_THE_COMMIT)
+    assert f"Warning: {warning}" in reverted.out
+
+    line, command, table = re.search(r"keeps (.*), which no file.*`tallymq (.*)`.* to (\[\S+\])", warning).groups()
+    named = site.apply(BEFORE_THE_COMMIT, f"{table}\n{line}", flags="--dry-run -o json")
+    assert named.data["steps"] == []
+    assert named.data["warnings"] == []
+
+    assert site.run(*shlex.split(command)).code == 0
+    assert site.warnings(BEFORE_THE_COMMIT) == []
+
+
+def test_a_revert_of_a_whole_table_is_a_warning_on_the_files_topics_and_a_note_elsewhere(site):
+    site.expect_applied('[topics.$]\nretention-bytes = "1GiB"\n[groups.$.topics.$]\ntags = "paid"')
+    size, tags = site.warnings("[topics.$]")
+    assert 'retention-bytes = "1.0 GiB"' in size
+    assert 'tags = "paid"' in tags
+
+    unrelated = site.apply("", flags="-o json")
+    assert unrelated.data["warnings"] == []
+    assert [each["notes"] for each in unrelated.data["unnamed"] if each["name"] == site.name] == [[size], [tags]]
+    assert "matches" not in unrelated.err
+    assert f"? group {site.name} is in no file, and stays\n    {tags}\n" in site.apply("").out
+
+
+def test_a_filter_gets_no_warning_on_a_topic_that_the_group_leaves(site):
+    site.expect_applied('[topics.$]\n[groups.$.topics.$]\ntags = "paid"')
+    assert site.warnings("[topics.$]\n[groups.$]\ntopics = []") == []
+
+
+def test_a_filter_of_a_running_consumer_can_be_named(site):
+    site.expect_applied("[topics.$]")
+    site.tally.consumer(site.name, group=site.name, tags="paid")(lambda message: None)
+    site.tally.start()
+    (warning,) = site.warnings("[topics.$]\n[groups.$]")
+    assert "any consumer that states it" in warning
+    assert "Warning" not in site.expect_applied('[topics.$]\n[groups.$.topics.$]\ntags = "paid"').out
+
+
+def test_a_new_group_on_the_topic_of_an_unnamed_one_is_a_warning_until_it_starts(site):
+    renamed = '[topics.$]\n[groups.$-invoicing]\ntopics = ["$"]'
+    site.expect_applied('[topics.$]\n[groups.$-billing]\ntopics = ["$"]\n[groups.$-other]\ntopics = ["$-other"]')
+    (warning,) = site.warnings(renamed)
+    assert f"{site.name}-invoicing takes {site.name}, like {site.name}-billing, which no file names" in warning
+    assert site.warnings(renamed, "[groups.$-billing]") == []
+
+    site.expect_applied(renamed)
+    assert site.warnings(renamed) == [warning]
+
+    site.tally.consumer(site.name, group=f"{site.name}-invoicing")(lambda message: None)
+    site.tally.start()
+    wait_for("the end of the warning", lambda: not site.warnings(renamed))
+
+
+def test_a_tenants_administrator_is_warned_of_a_rename_whose_old_group_a_consumer_created(site):
+    admin = f'keys = ["{site.make_key("tenant.key")}"]\ngrants = [{{ role = "admin", tenant = "$" }}]'
+    site.expect_applied(f'[tenants.$]\n[topics."$/orders"]\n[users."$/admin"]\n{admin}')
+    site.tally.consumer(f"{site.name}/orders", group=f"{site.name}/billing", start_at="latest")(lambda message: None)
+    site.tally.start()
+    (warning,) = site.warnings('[groups."$/invoicing"]\ntopics = ["$/orders"]', key="tenant.key")
+    assert f"like {site.name}/billing" in warning
+
+
+def test_the_group_of_a_shared_mqtt_subscription_gets_no_warning(site):
+    group = f"{site.name}.0123456789abcdef"
+    site.expect_applied(f'[topics.$]\n[groups."{group}"]\nexpire-after = "1d"\ntopics = ["$"]')
+    assert site.warnings("[topics.$]") == []
+
+
+def test_slips_are_warnings_in_every_plan_and_need_no_yes(site):
+    site.expect_applied('[tenants.$]\n[topics."$/a"]\n[topics."$/b"]')
+    text = """
+        [tenants.$]
+        max-topics = 1
+        [topics.$]
+        retention-bytes = 10
+        [groups.$.topics.$]
+        tags = "paid, refunded"
+        [users."$/u"]
+        grants = [{ role = "viewer", tenant = "$" }]
+        max-topics = 1
+    """
+    first = site.warnings(text)
+    assert [each.split()[0] for each in first] == ["Topic", "Tenant", "Group", "User"]
+    assert "4 warnings" in site.expect_applied(text).err
+    assert site.warnings(text) == first
+
+
+def test_progress_goes_to_stderr_in_few_lines(site, monkeypatch):
+    monkeypatch.setattr(progress, "FIRST_LINE_S", 0)
+    monkeypatch.setattr(progress, "NEXT_LINE_S", 3_600)
+    applied = site.apply("[topics.$-a]\n[topics.$-b]\n[topics.$-c]", flags="-o json")
+    assert len(applied.data["steps"]) == 3
+    assert re.findall("Applying.*", applied.err) == ["Applying the steps: 0 of 3 done."]
 
 
 def test_another_cluster_is_left_alone(site):

@@ -10,11 +10,13 @@ from datetime import UTC, datetime
 from difflib import get_close_matches
 from functools import partial
 
-from tallymq.admin import AuthStatus, Grant, User
+from tallymq.admin import Account, AuthStatus, Grant, User
 from tallymq.cli.apply.files import KEYS_MAX, TENANT_OPTIONS, USER_OPTIONS, Settings
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
 from tallymq.cli.failure import Failure
+from tallymq.cli.progress import tracking
+from tallymq.cli.slips import slips_of
 from tallymq.cli.values import length
 from tallymq.proto.refusals import Error
 
@@ -26,13 +28,15 @@ _REVOKES = "revokes access"
 
 def plan_tenants(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
     """Add the steps that create tenants or change their quotas."""
-    found: dict[str, Settings] = {}
+    found: dict[str, Account] = {}
     # Files without tenants need no right to see them, and no server that has them.
     with suppress(*() if declared else (Failure,)):
-        found = {each.name: asdict(each.quotas) for each in run.reader.list_tenants()}
+        found = {each.name: each for each in run.reader.list_tenants()}
     plan.note_names("tenant", declared, found)
     for name, wanted in declared.items():
-        current = found.get(name)
+        tenant = found.get(name)
+        plan.warnings += slips_of(f"Tenant {name}", wanted, tenant.usage if tenant else None)
+        current = asdict(tenant.quotas) if tenant else None
         changed = differing(wanted, current)
         if changed or current is None:
             call = run.writer.update_tenant if current else run.writer.create_tenant
@@ -50,11 +54,12 @@ def plan_users(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
     if not declared:
         return
     caller = run.reader.auth_status()
-    for name, wanted in declared.items():
-        user = found.get(name) or _require_absent(run, name)
-        _plan_keys(run, plan, user, wanted)
-        _plan_grants(run, plan, user, wanted["grants"])
-        _plan_quotas(run, plan, caller, user, wanted)
+    with tracking(run.printer, "Comparing the users", declared.items()) as tracked:
+        for name, wanted in tracked:
+            user = found.get(name) or _require_absent(run, name)
+            _plan_keys(run, plan, user, wanted)
+            _plan_grants(run, plan, user, wanted["grants"])
+            _plan_quotas(run, plan, caller, user, wanted)
     _check_key_ids(plan, declared, found.values())
     _check_lockout(plan, caller, declared, found)
 
@@ -147,7 +152,9 @@ def _plan_quotas(run: Run, plan: Plan, caller: AuthStatus, user: User, wanted: S
         return
     if not wanted["keys"] and not wanted["grants"]:
         plan.warnings.append(f"{user.name} has quotas, but nothing declares a key or a grant for it.")
-    current = asdict(run.reader.describe_user_quotas(user.name).quotas)
+    account = run.reader.describe_user_quotas(user.name)
+    plan.warnings += slips_of(f"User {user.name}", quotas, account.usage)
+    current = asdict(account.quotas)
     is_new = not user.keys and not user.grants and bool(wanted["keys"] or wanted["grants"])
     # A new user gets the default quotas with its first key or grant, so it needs all of its own.
     if changed := differing(quotas, None if is_new else current):

@@ -12,11 +12,12 @@ from tallymq._base.formats import counted
 from tallymq.cli.apply import files
 from tallymq.cli.apply.access import plan_tenants, plan_users
 from tallymq.cli.apply.groups import plan_groups
-from tallymq.cli.apply.plan import Plan
+from tallymq.cli.apply.plan import Plan, hint_of
 from tallymq.cli.apply.topics import plan_topics
 from tallymq.cli.command import Command, Run, confirm, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
+from tallymq.cli.progress import tracking
 from tallymq.proto.refusals import Error
 
 
@@ -47,22 +48,34 @@ def apply(run: Run, paths: Sequence[Path], dry_run: bool, yes: bool) -> None:
             raise Failure(Exit.REFUSED, f"The plan has {counted(len(plan.refusals), 'refusal')}.", definite=True)
         if plan.is_risky and not dry_run:
             confirm("Make the marked changes too?", yes=yes)
-        for step in () if dry_run else plan.steps:
-            try:
-                step.run()
-            except Failure as failure:
-                raise _stopped(failure, step.title, done_count, len(plan.steps)) from None
-            done_count += 1
+        with tracking(run.printer, "Applying the steps", () if dry_run else plan.steps) as steps:
+            for step in steps:
+                try:
+                    step.run()
+                except Failure as failure:
+                    raise _stopped(failure, step.title, done_count, len(plan.steps)) from None
+                done_count += 1
     finally:
         if run.printer.for_programs:
             run.printer.one({**plan.item(done_count), "dry_run": dry_run}, ())
-    if not plan.steps:
-        run.printer.say(f"Cluster {plan.cluster} matches the files.")
-    elif dry_run:
-        run.printer.say(f"Cluster {plan.cluster} differs by {counted(len(plan.steps), 'step')}. Nothing was changed.")
+    run.printer.say(_summary(plan, dry_run=dry_run))
+    if plan.steps and dry_run:
         raise click.exceptions.Exit(Exit.DIFFERENT)
+
+
+def _summary(plan: Plan, *, dry_run: bool) -> str:
+    steps = counted(len(plan.steps), "step")
+    counts = {"warning": len(plan.warnings), "note": sum(map(len, plan.notes.values()))}
+    remarks = " and ".join(counted(count, noun) for noun, count in counts.items() if count)
+    if plan.steps and dry_run:
+        outcome = f"Cluster {plan.cluster} differs by {steps}. Nothing was changed."
+    elif plan.steps:
+        outcome = f"Applied {steps} to cluster {plan.cluster}."
+    elif remarks:
+        outcome = f"Nothing was changed in cluster {plan.cluster}."
     else:
-        run.printer.say(f"Applied {counted(done_count, 'step')} to cluster {plan.cluster}.")
+        outcome = f"Cluster {plan.cluster} matches the files."
+    return f"{outcome} The plan has {remarks}." if remarks else outcome
 
 
 @contextmanager
@@ -80,7 +93,7 @@ def _explaining_other_cluster() -> Iterator[None]:
 
 
 def _make_plan(run: Run, declared: files.Declared) -> Plan:
-    plan = Plan(declared.cluster)
+    plan = Plan(declared.cluster, declared.used_topics)
     # Each kind refers to the names of those before it.
     plan_topics(run, plan, declared.topics)
     plan_tenants(run, plan, declared.tenants)
@@ -94,6 +107,7 @@ def _make_plan(run: Run, declared: files.Declared) -> Plan:
 
 def _stopped(failure: Failure, title: str, done_count: int, count: int) -> Failure:
     failure.message = f"{title}: {failure.message}"
+    failure.hint = hint_of(failure)
     if done_count:
         failure.message += f" {done_count} of {count} steps are done. Once the cause is gone, a repeat does the rest."
         failure.exit = Exit.PARTLY_DONE

@@ -72,6 +72,11 @@ class Declared:
     users: dict[str, Settings] = field(default_factory=dict)
     lookalikes: list[Lookalike] = field(default_factory=list)
 
+    @property
+    def used_topics(self) -> set[str]:
+        """The topics that the files declare, or that their groups take."""
+        return set(self.topics).union(*(each.get("topics", ()) for each in self.groups.values()))
+
 
 def read(paths: Sequence[Path]) -> Declared:
     """Return what the files declare. A later file overrides single settings, and whole lists. Raises Failure."""

@@ -9,10 +9,14 @@ from tallymq._base.formats import counted
 from tallymq.admin import GroupOptions, GroupStatus
 from tallymq.admin.groups import FOREVER_MS
 from tallymq.cli.apply.files import GROUP_OPTIONS, GROUP_TOPIC_OPTIONS, Settings
+from tallymq.cli.apply.leftovers import leftovers_of_group
+from tallymq.cli.apply.other_groups import warn_of_other_groups
 from tallymq.cli.apply.plan import Change, Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
 from tallymq.cli.group import settings_item
 from tallymq.cli.group_options import options_item
+from tallymq.cli.progress import tracking
+from tallymq.cli.slips import slips_of
 from tallymq.proto.rates import GroupRate
 
 _OVERRIDDEN = frozenset(("attempts_max", "lease_ms", "backoff_ms_min", "backoff_ms_max"))
@@ -23,25 +27,40 @@ _FILTER_RISKS = dict.fromkeys(("tags", "where"), "changes which messages the gro
 
 def plan_groups(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
     """Add the steps that create or change groups. The topics must have been planned."""
-    existing = run.reader.list_groups()
-    plan.note_names("group", declared, existing)
-    for name, wanted in declared.items():
-        status = run.reader.describe_group(name) if name in existing else None
-        own = {key: value for key, value in wanted.items() if key != "topics"}
-        _plan_group(run, plan, name, own, status)
-        topics = wanted.get("topics", {})
-        for topic, on_topic in topics.items():
-            plan.warn_if_unknown(f"Group {name}", "topic", topic)
-            _plan_topic(run, plan, name, topic, on_topic, own, status)
-        if status is None:
-            continue
-        if status.missing_shards:
-            plan.warnings.append(f"A shard has no leader, so group {name} may have topics that are not shown.")
-        for topic in status.topics:
-            if "topics" in wanted and topic not in topics:
-                _plan_departure(run, plan, name, topic)
-            elif topic in status.group.topic_settings and _OVERRIDDEN.isdisjoint(topics.get(topic, ())):
-                _warn_of_override(plan, status, topic, own)
+    plan.note_names("group", declared, run.reader.list_groups())
+    new_groups = {}
+    with tracking(run.printer, "Comparing the groups", declared.items()) as tracked:
+        for name, wanted in tracked:
+            if name in plan.missing["group"]:
+                status = None
+                is_new = True
+            else:
+                # An earlier run may have created the group. A rename can be undone until a consumer starts.
+                status, is_new = run.reader.describe_group_and_start(name)
+            if is_new:
+                new_groups[name] = wanted.get("topics", {})
+            _plan_group_with_topics(run, plan, name, wanted, status)
+    warn_of_other_groups(run, plan, new_groups)
+
+
+def _plan_group_with_topics(run: Run, plan: Plan, name: str, wanted: Settings, status: GroupStatus | None) -> None:
+    own = {key: value for key, value in wanted.items() if key != "topics"}
+    _plan_group(run, plan, name, own, status)
+    topics = wanted.get("topics", {})
+    for topic, on_topic in topics.items():
+        plan.warn_if_unknown(f"Group {name}", "topic", topic)
+        plan.warnings += slips_of(f"Group {name} on {topic}", on_topic)
+        _plan_topic(run, plan, name, topic, on_topic, own, status)
+    if status is None:
+        return
+    if status.missing_shards:
+        plan.warnings.append(f"A shard has no leader, so group {name} may have topics that are not shown.")
+    plan.warnings += leftovers_of_group(status.group, wanted, plan.known["topic"])
+    for topic in status.topics:
+        if "topics" in wanted and topic not in topics:
+            _plan_departure(run, plan, name, topic)
+        elif topic in status.group.topic_settings and _OVERRIDDEN.isdisjoint(topics.get(topic, ())):
+            _warn_of_override(plan, status, topic, own)
 
 
 def _current_options(options: GroupOptions) -> Settings:
@@ -102,7 +121,7 @@ def _check_backoff(plan: Plan, title: str, settings: Settings) -> None:
 
 
 def _plan_departure(run: Run, plan: Plan, name: str, topic: str) -> None:
-    with plan.trying(f"group {name} cannot leave {topic}"):
+    with plan.trying(f"group {name} cannot leave {topic}", f"Keep {topic} among the group's topics in the files"):
         found = run.reader.leave_topic(name, topic, dry_run=True)
         risk = f"gives up {counted(found.unread, 'unread message')} and {counted(found.dead_letters, 'dead letter')}"
         leave = partial(run.writer.leave_topic, name, topic)

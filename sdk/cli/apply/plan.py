@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from difflib import get_close_matches
@@ -15,9 +15,11 @@ from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
 from tallymq.cli.printer import Item
 from tallymq.proto.rates import GroupRate
+from tallymq.proto.refusals import Error
 
 _SIGNS = {"create": "+", "update": "~", "remove": "-"}
 _ZERO_TEXTS = {"expire-after": "never", "keep-dead-letters": "default"}
+_WAY_AROUND = "Leave this change out of the files"
 
 
 class Phase(IntEnum):
@@ -68,11 +70,15 @@ class Plan:
     """All that one run would do. It is not run if it has any refusal."""
 
     cluster: str
+    used_topics: set[str]
+    """The topics that the files declare, or that their groups take."""
     steps: list[Step] = field(default_factory=list)
     refusals: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     unnamed: dict[str, list[str]] = field(default_factory=dict)
     """The objects that only the cluster has, by kind."""
+    notes: dict[tuple[str, str], list[str]] = field(default_factory=dict)
+    """The settings of those objects that can lose messages, by kind and name, unless they are among the warnings."""
     known: dict[str, set[str]] = field(default_factory=dict)
     """The names in the files or in the cluster, by kind."""
     missing: dict[str, set[str]] = field(default_factory=dict)
@@ -88,6 +94,14 @@ class Plan:
         self.known[kind] = {*declared, *existing}
         self.unnamed[kind] = sorted(set(existing).difference(declared))
         self.missing[kind] = set(declared).difference(existing)
+
+    def add_leftovers(self, kind: str, name: str, topics: Iterable[str], texts: Iterable[str]) -> None:
+        """Report an object's settings that lose messages on `topics`, and that no file names."""
+        if self.used_topics.isdisjoint(topics):
+            # It may well belong to another team, whose settings must not be warnings in every run of this one.
+            self.notes[kind, name] = [*texts]
+        else:
+            self.warnings += texts
 
     def warn_if_new(self, lookalike: Lookalike) -> None:
         """Warn of a name that may be misspelled. Once the object exists, its name counts as intended."""
@@ -107,14 +121,15 @@ class Plan:
             self.warnings.append(f"{subject} names the {kind} {pattern}, which nothing declares.{advice}")
 
     @contextmanager
-    def trying(self, title: str) -> Iterator[None]:
-        """Record the server's refusal of a dry run, so that one plan shows all of them."""
+    def trying(self, title: str, way_around: str = _WAY_AROUND) -> Iterator[None]:
+        """Record the server's refusal of a dry run, so that one plan shows all of them. See `hint_of`."""
         try:
             yield
         except Failure as failure:
-            if failure.exit not in (Exit.REFUSED, Exit.USAGE) and failure.name != "UNIMPLEMENTED":
+            is_too_new = failure.name in ("UNIMPLEMENTED", Error.UPGRADE_UNFINISHED)
+            if failure.exit not in (Exit.REFUSED, Exit.USAGE) and not is_too_new:
                 raise
-            self.refusals.append(f"{title}: {failure.message} {failure.hint}".rstrip())
+            self.refusals.append(f"{title}: {failure.message} {hint_of(failure, way_around)}".rstrip())
 
     def lines(self) -> Iterator[str]:
         """Yield the plan for people."""
@@ -122,7 +137,9 @@ class Plan:
             yield plain_text(f"{_SIGNS[step.action]} {step.title}")
             yield from (plain_text(f"    {change}") for change in step.changes)
         for kind, names in self.unnamed.items():
-            yield from (plain_text(f"? {kind} {name} is in no file, and stays") for name in names)
+            for name in names:
+                yield plain_text(f"? {kind} {name} is in no file, and stays")
+                yield from (plain_text(f"    {note}") for note in self.notes.get((kind, name), ()))
         yield from (plain_text(f"Warning: {each}") for each in self.warnings)
         yield from (plain_text(f"Refused: {each}") for each in self.refusals)
 
@@ -133,9 +150,21 @@ class Plan:
             | {"changes": [*map(asdict, step.changes)], "done": number < done_count}
             for number, step in enumerate(self.steps)
         ]
-        unnamed = [{"kind": kind, "name": name} for kind, names in self.unnamed.items() for name in names]
-        notes = {"unnamed": unnamed, "warnings": self.warnings, "refusals": self.refusals}
-        return {"cluster": self.cluster, "steps": steps, "needs_yes": self.is_risky, **notes}
+        unnamed = [
+            {"kind": kind, "name": name, "notes": self.notes.get((kind, name), [])}
+            for kind, names in self.unnamed.items()
+            for name in names
+        ]
+        findings = {"unnamed": unnamed, "warnings": self.warnings, "refusals": self.refusals}
+        return {"cluster": self.cluster, "steps": steps, "needs_yes": self.is_risky, **findings}
+
+
+def hint_of(failure: Failure, way_around: str = _WAY_AROUND) -> str:
+    """Return a failure's hint. If the step must wait for an upgrade, advise `way_around` instead."""
+    if failure.name != Error.UPGRADE_UNFINISHED:
+        return failure.hint
+    # The server advises to finish a held upgrade. That cannot be undone, and no deployment should prompt it.
+    return f"{way_around} until the upgrade is finished; `tallymq cluster health` shows its state."
 
 
 def differing(wanted: Settings, current: Settings | None) -> Settings:

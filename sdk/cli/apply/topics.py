@@ -9,9 +9,12 @@ from graphlib import CycleError, TopologicalSorter
 from tallymq._base.topics import topic_request
 from tallymq.admin import Topic
 from tallymq.cli.apply.files import TOPIC_OPTIONS, Settings
+from tallymq.cli.apply.leftovers import leftovers_of_topic
 from tallymq.cli.apply.plan import Phase, Plan, Step, changes_of, differing
 from tallymq.cli.command import Run
 from tallymq.cli.printer import item_of, renamed
+from tallymq.cli.progress import tracking
+from tallymq.cli.slips import slips_of
 from tallymq.cli.values import length
 from tallymq.exceptions import TallyError
 
@@ -32,9 +35,13 @@ def plan_topics(run: Run, plan: Plan, declared: dict[str, Settings]) -> None:
             _plan_creation(run, plan, name, declared[name])
     except CycleError as error:
         plan.refusals.append(f"topics cannot all be beside each other: {', '.join(error.args[1])}.")
-    for name, wanted in declared.items():
-        if name in found:
-            _plan_update(run, plan, found[name], wanted)
+    with tracking(run.printer, "Comparing the topics", declared.items()) as tracked:
+        for name, wanted in tracked:
+            plan.warnings += slips_of(f"Topic {name}", wanted)
+            if name in found:
+                _plan_update(run, plan, found[name], wanted)
+    for name, topic in found.items():
+        plan.add_leftovers("topic", name, [name], leftovers_of_topic(topic, declared.get(name, {})))
 
 
 def _arguments(settings: Settings) -> Settings:
