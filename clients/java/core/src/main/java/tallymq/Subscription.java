@@ -24,7 +24,7 @@ public final class Subscription {
         return new Subscription(topic);
     }
 
-    /** Sets the consumer group. The default is the service's name. */
+    /** Sets the consumer group. The default is the service's name; see {@link TallyClient.Builder#refuseRenamed}. */
     public Subscription group(String group) {
         this.group = group;
         return this;
@@ -79,6 +79,7 @@ public final class Subscription {
         return new Listener.Options(
                 topic,
                 group.isEmpty() ? service : group,
+                /* hasDefaultGroup= */ group.isEmpty(),
                 tags,
                 concurrency,
                 lease,

@@ -23,7 +23,10 @@ import tallymq.internal.tables.SqlErrors;
  * The client for programs on plain JDBC. Build one for each database, and share it between threads.
  *
  * <pre>{@code
- * TallyClient tally = TallyClient.builder("bank-a", pool).json(mapper::writeValueAsBytes).build();
+ * TallyClient tally = TallyClient.builder("bank-a", pool)
+ *         .json(mapper::writeValueAsBytes)
+ *         .refuseRenamed(true)
+ *         .build();
  * tally.listen(Subscription.to("refunds"), (connection, delivery) -> refund(connection, delivery.body()));
  * tally.transact(connection -> {
  *     debit(connection, from, amount);
@@ -100,11 +103,12 @@ public final class TallyClient implements Tally, AutoCloseable {
      * Runs a handler in the background until the client is closed.
      *
      * @throws IllegalArgumentException if an option is invalid
-     * @throws TallyException if the topic, a table or a grant is missing, or the group has a handler of the topic
+     * @throws TallyException if the topic, a table or a grant is missing, if the group has a handler of the topic,
+     *     or if {@link Builder#refuseRenamed} applies
      */
     public void listen(Subscription subscription, Handler handler) {
         var handling = new Listener.InTransaction((trace, work) -> transactions.run(work), handler, json);
-        engine.listen(new Listener(subscription.options(service), handling));
+        engine.listen(List.of(new Listener(subscription.options(service), handling)));
     }
 
     /**
@@ -112,7 +116,7 @@ public final class TallyClient implements Tally, AutoCloseable {
      * inbox row, so it gets each message at least once.
      */
     public void listenWithoutTransaction(Subscription subscription, PlainHandler handler) {
-        engine.listen(new Listener(subscription.options(service), new Listener.Plain(handler)));
+        engine.listen(List.of(new Listener(subscription.options(service), new Listener.Plain(handler))));
     }
 
     /** Gives back unhandled messages, waits for running handlers, and sends the last decisions. The pool stays open. */
@@ -174,6 +178,7 @@ public final class TallyClient implements Tally, AutoCloseable {
         private boolean circuitBreaker;
         private boolean createTables;
         private boolean failFast = true;
+        private boolean refuseRenamed;
         private boolean databaseKeepalive = true;
         private Duration databaseTcpTimeout = Duration.ZERO;
         private JsonWriter json = payload -> {
@@ -261,6 +266,16 @@ public final class TallyClient implements Tally, AutoCloseable {
         }
 
         /**
+         * Sets whether to refuse a handler whose default group is new to a topic that the inbox knows under another
+         * group. After a rename of the service, it would apply the topic's messages again. By default the client logs
+         * an error, and runs the handler. A handler with a {@link Subscription#group} is never refused.
+         */
+        public Builder refuseRenamed(boolean refuseRenamed) {
+            this.refuseRenamed = refuseRenamed;
+            return this;
+        }
+
+        /**
          * Sets whether PostgreSQL probes the idle connection of a handler's transaction, as it does by default. If this
          * machine is lost, the server then frees the transaction's locks after 30 seconds.
          */
@@ -295,7 +310,7 @@ public final class TallyClient implements Tally, AutoCloseable {
             var settings = new Settings(
                     service,
                     new Settings.Cluster(nodes, tls, token, timeout, circuitBreaker),
-                    new Settings.Startup(createTables, List.copyOf(topics), failFast),
+                    new Settings.Startup(createTables, List.copyOf(topics), failFast, refuseRenamed),
                     relay,
                     checkAfter,
                     keepInbox,

@@ -108,12 +108,16 @@ public final class Engine implements Publisher, AutoCloseable {
         sagaGuard.noteSent(message);
     }
 
-    public synchronized void listen(Listener listener) {
-        if (!acceptsMessages) {
-            throw new TallyException("The client is closed.");
+    public synchronized void listen(List<Listener> listeners) {
+        // Each listener's check for a rename needs the groups of the later ones too.
+        listeners.forEach(receiver::noteGroup);
+        for (Listener listener : listeners) {
+            if (!acceptsMessages) {
+                throw new TallyException("The client is closed.");
+            }
+            receiver.listen(listener);
+            shutdownLeft = settings.shutdownTimeout();
         }
-        receiver.listen(listener);
-        shutdownLeft = settings.shutdownTimeout();
     }
 
     public synchronized void stopListeners() {

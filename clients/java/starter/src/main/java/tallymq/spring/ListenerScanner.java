@@ -150,6 +150,7 @@ record ListenerScanner(ConfigurableApplicationContext context, TallyProperties p
         return new Listener.Options(
                 resolve(annotation.topic()),
                 group,
+                /* hasDefaultGroup= */ annotation.group().isEmpty(),
                 resolve(annotation.tags()),
                 concurrency,
                 defaults.lease(),

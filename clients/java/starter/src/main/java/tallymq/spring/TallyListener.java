@@ -30,7 +30,10 @@ public @interface TallyListener {
     /** The topic. */
     String topic();
 
-    /** The consumer group, by default the service's name. Each group gets every message. */
+    /**
+     * The consumer group, by default the service's name. Each group gets every message, so set the old name here before
+     * you rename the service. See {@code tallymq.refuse-renamed}.
+     */
     String group() default "";
 
     /** The group's filter, such as {@code "paid || refunded"}. By default, the broker keeps the stored filter. */

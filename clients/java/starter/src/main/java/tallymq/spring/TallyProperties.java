@@ -26,6 +26,8 @@ import tallymq.internal.common.Settings;
  * @param topics Topics to create if they are missing.
  * @param createTables Whether to create missing tables at the start.
  * @param failFast Whether the start waits for the broker, and fails on its errors or on a read-only database.
+ * @param refuseRenamed Whether to refuse a listener whose default group is new to a topic that the inbox knows under
+ *     another group, as after a rename of the service. Otherwise an error is logged, and the listener runs.
  * @param startHandlers When the listeners start: with the context (early), once the application accepts traffic
  *     (when-ready), or never.
  * @param transactionManager Bean name of the transaction manager, if there are several.
@@ -52,6 +54,7 @@ record TallyProperties(
         @DefaultValue List<Topic> topics,
         boolean createTables,
         @DefaultValue("true") boolean failFast,
+        boolean refuseRenamed,
         @DefaultValue("early") StartHandlers startHandlers,
         @Nullable String transactionManager,
         @DefaultValue("15s") Duration timeout,
@@ -123,7 +126,7 @@ record TallyProperties(
                 .map(topic ->
                         new Settings.Topic(topic.name(), topic.order() == Order.KEY, topic.queues(), topic.retention()))
                 .toList();
-        var startup = new Settings.Startup(createTables, declared, failFast);
+        var startup = new Settings.Startup(createTables, declared, failFast, refuseRenamed);
         var keepalive = new Settings.Keepalive(databaseKeepalive, databaseTcpTimeout);
         return new Settings(
                 name, cluster, startup, mode == Mode.RELAY, checkAfter, keepInbox, shutdownTimeout, keepalive);

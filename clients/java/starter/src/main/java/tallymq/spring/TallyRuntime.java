@@ -150,7 +150,7 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
     }
 
     private void startListeners() {
-        waiting.forEach(engine::listen);
+        engine.listen(waiting);
         waiting = List.of();
     }
 

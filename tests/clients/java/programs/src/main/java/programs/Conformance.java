@@ -26,6 +26,7 @@ import java.util.concurrent.atomic.AtomicInteger;
 import javax.sql.DataSource;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.context.ApplicationContext;
+import org.springframework.core.NestedExceptionUtils;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.transaction.annotation.Transactional;
@@ -132,7 +133,17 @@ public final class Conformance {
         if (pool != null) {
             pool.setConnectionTimeout(10_000); // HikariCP would hide a refused login for 30 s.
         }
-        service = kind.equals("plain") ? startCore(settings) : startSpring(settings);
+        try {
+            service = kind.equals("plain") ? startCore(settings) : startSpring(settings);
+        } catch (RuntimeException error) {
+            // Spring has closed its context already.
+            if (pool != null) {
+                pool.close();
+            }
+            String text = NestedExceptionUtils.getMostSpecificCause(error).toString();
+            emit(Map.of("event", "start_failed", "error", text));
+            return;
+        }
         emit(Map.of("event", "started"));
     }
 
@@ -164,11 +175,18 @@ public final class Conformance {
                 .nodes(settings.node())
                 .checkAfter(Duration.ofMillis(settings.checkAfterMs()))
                 .json(payload -> JSON.toJson(payload).getBytes(UTF_8))
+                .refuseRenamed(settings.refuseRenamed())
                 .build();
         tally = client;
         transactor = client::transact;
         if (!settings.topic().isEmpty()) {
-            listen(client, Subscription.to(settings.topic()), settings);
+            var subscription = Subscription.to(settings.topic());
+            try {
+                listen(client, settings.group() == null ? subscription : subscription.group(settings.group()), settings);
+            } catch (TallyException refusal) {
+                client.close();
+                throw refusal;
+            }
         }
         settings.sagaTopics().forEach(topic -> listen(client, Subscription.to(topic).sagaParticipant(true), settings));
         return client;

@@ -33,6 +33,8 @@ final class Protocol {
             String node,
             Address database,
             String service,
+            String group,
+            boolean refuseRenamed,
             String topic,
             int workers,
             int poolSize,

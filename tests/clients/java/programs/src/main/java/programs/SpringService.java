@@ -41,6 +41,13 @@ final class SpringService {
         }
     }
 
+    record NamedLabels(Tally tally, Handler handler) {
+        @TallyListener(topic = "${topic}", group = "${group}")
+        void receive(Body body, Delivery delivery) throws Exception {
+            handler.handle(tally, Map.of("label", body.label()), delivery);
+        }
+    }
+
     record OtherLabels(Labels labels) {
         @TallyListener(topic = "${other-topic}")
         void receive(Body body, Delivery delivery) throws Exception {
@@ -160,7 +167,7 @@ final class SpringService {
             return start.payload().equals("text") ? Texts.class : TypedValues.class;
         }
         if (start.database() != null) {
-            return Labels.class;
+            return start.group() == null ? Labels.class : NamedLabels.class;
         }
         return start.keyRuns() ? BusyMailer.class : Mailer.class;
     }
@@ -170,7 +177,9 @@ final class SpringService {
         all.put("topic", start.topic());
         all.put("other-topic", start.otherTopic());
         all.put("tallymq.nodes", start.node());
+        all.put("group", start.group());
         all.put("tallymq.service", start.service());
+        all.put("tallymq.refuse-renamed", start.refuseRenamed());
         all.put("tallymq.mode", start.database() == null ? "no-database" : start.mode());
         all.put("tallymq.check-after", start.checkAfterMs());
         all.put("tallymq.token-file", start.tokenFile());

@@ -39,12 +39,14 @@ public record Listener(
     /**
      * Validated options. {@link tallymq.Subscription} describes them.
      *
+     * @param hasDefaultGroup whether the group only follows from the service's name, and so changes with it
      * @param abandonsCalls whether a worker goes on without a call that ignores its timeout. More calls than the
      *     concurrency may then run, also of one key, so the application must ask for it.
      */
     public record Options(
             String topic,
             String group,
+            boolean hasDefaultGroup,
             String tags,
             int concurrency,
             Duration lease,

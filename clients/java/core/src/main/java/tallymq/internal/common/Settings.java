@@ -66,7 +66,7 @@ public record Settings(
     public record Tls(
             @Nullable KeyManagerFactory keys, @Nullable TrustManagerFactory trust) {}
 
-    public record Startup(boolean createTables, List<Topic> topics, boolean failFast) {}
+    public record Startup(boolean createTables, List<Topic> topics, boolean failFast, boolean refuseRenamed) {}
 
     /** A declared topic. A zero selects the broker's default. */
     public record Topic(String name, boolean orderedByKey, int queues, Duration retention) {

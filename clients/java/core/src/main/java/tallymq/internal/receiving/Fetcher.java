@@ -1,6 +1,8 @@
 package tallymq.internal.receiving;
 
+import java.util.Objects;
 import java.util.concurrent.TimeUnit;
+import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
 import tallymq.internal.broker.Declarations;
@@ -17,17 +19,24 @@ final class Fetcher {
     /** At a stop, a reply that is on its way gets this time to arrive, so that its messages can be given back. */
     private static final long LAST_REPLY_MS = 250;
 
+    private static final long CHECK_PAUSE_MS_MIN = 250;
+    private static final long CHECK_PAUSE_MS_MAX = 4000;
+
     private final Listener.Options options;
     private final Broker broker;
     private final Workers workers;
     private final Problems problems;
     private final StoredFilter filter;
     private final Thread thread;
+    /** Null once the listener may receive. */
+    private volatile @Nullable RenameCheck pendingCheck;
+
     private boolean hasDeclared;
     private boolean hasReceived;
 
-    Fetcher(Listener.Options options, Broker broker, Workers workers, Problems problems) {
+    Fetcher(Listener.Options options, @Nullable RenameCheck check, Broker broker, Workers workers, Problems problems) {
         this.options = options;
+        this.pendingCheck = check;
         this.broker = broker;
         this.workers = workers;
         this.problems = problems;
@@ -35,12 +44,20 @@ final class Fetcher {
         this.thread = Threads.named("fetch-" + options.topic(), false).newThread(this::run);
     }
 
-    /** With {@code failFast}, the caller makes the first call, and so learns of a wrong topic, filter or grant. */
+    /** With {@code failFast}, the caller makes the first call, and so learns of a wrong topic, group, filter or grant. */
     void start(boolean failFast) {
-        if (failFast) {
-            fetch(new Backlog.Room(1, 1), 0);
+        try {
+            if (failFast && passesCheck()) {
+                fetch(new Backlog.Room(1, 1), 0);
+            }
+        } catch (InterruptedException interrupted) {
+            Thread.currentThread().interrupt(); // The listener's own thread repeats the check.
         }
         thread.start();
+    }
+
+    boolean mayReceive() {
+        return pendingCheck == null;
     }
 
     void stop() {
@@ -51,7 +68,33 @@ final class Fetcher {
         return !thread.isAlive();
     }
 
+    private boolean passesCheck() throws InterruptedException {
+        RenameCheck check = pendingCheck;
+        if (check != null && check.passes()) {
+            pendingCheck = null;
+        }
+        return mayReceive();
+    }
+
+    /** Returns once the listener may receive. */
+    private void awaitCheck() throws InterruptedException {
+        try {
+            for (int retries = 0; !passesCheck(); retries++) {
+                Thread.sleep(CHECK_PAUSE_MS_MIN + Threads.backoffMs(retries, CHECK_PAUSE_MS_MAX));
+            }
+        } catch (RenameCheck.RefusedException refusal) {
+            Objects.requireNonNull(pendingCheck).report(refusal);
+            // As after any other mistake of a listener, the JVM stays alive to report its health.
+            Thread.sleep(Long.MAX_VALUE);
+        }
+    }
+
     private void run() {
+        try {
+            awaitCheck();
+        } catch (InterruptedException stopped) {
+            return;
+        }
         String activity = "Receiving " + options.name();
         // Until a call has succeeded, the next does not wait for messages, so that health recovers at once.
         int waitMs = hasReceived ? WAIT_MS : 0;

@@ -7,6 +7,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
@@ -41,6 +42,7 @@ public final class Receiver {
     private final SagaGuard sagaGuard;
     private final Map<String, Running> running = new ConcurrentHashMap<>();
     private final Map<String, BlockedMessages> blockedByListener = new ConcurrentHashMap<>();
+    private final Map<String, Set<String>> groupsByTopic = new ConcurrentHashMap<>();
     private final Keepalives keepalives;
     private final int connectionsMax;
     private int connectionsWanted;
@@ -68,6 +70,15 @@ public final class Receiver {
         this.upkeep = new Upkeep("pruning", 1, problems);
     }
 
+    /** Notes that a listener's inbox rows are this client's own, and so no sign of a rename. */
+    public void noteGroup(Listener listener) {
+        groupsOf(listener.options().topic()).add(listener.options().group());
+    }
+
+    private Set<String> groupsOf(String topic) {
+        return groupsByTopic.computeIfAbsent(topic, unused -> ConcurrentHashMap.newKeySet());
+    }
+
     public synchronized void listen(Listener listener) {
         Listener.Options options = listener.options();
         if (running.containsKey(options.name())) {
@@ -79,7 +90,8 @@ public final class Receiver {
             sagaGuard.register(options, () -> startWithInbox(listener, handling, attempts));
         } else if (listener.handling() instanceof Listener.Plain plain) {
             var applier = new PlainApplier(options, plain.handler(), attempts);
-            sagaGuard.register(options, () -> start(listener, applier::apply, () -> false, attempts));
+            sagaGuard.register(
+                    options, () -> start(listener, /* check= */ null, applier::apply, () -> false, attempts));
         }
     }
 
@@ -97,12 +109,21 @@ public final class Receiver {
         var blocked = new BlockedMessages(options, new Blockers(database));
         var applier =
                 new Applier(options, handling, attempts, database, inbox, blocked, participant, sagaGuard, problems);
-        start(listener, applier::apply, inbox::mayBePartialOutage, attempts);
+        boolean refuses = settings.startup().refuseRenamed();
+        RenameCheck check = options.hasDefaultGroup()
+                ? new RenameCheck(options, groupsOf(options.topic()), refuses, database, broker, problems)
+                : null;
+        Fetcher fetcher = start(listener, check, applier::apply, inbox::mayBePartialOutage, attempts);
         blockedByListener.put(options.name(), blocked);
         warnOnceOfSmallPool(options);
         upkeep.repeat("Deleting the old key locks of " + options.name(), Duration.ofSeconds(10), inbox::cleanKeyLocks);
         if (pruner != null) {
-            upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), pruner::prune);
+            upkeep.repeat("Pruning the inbox of " + options.name(), pruner.lookInterval(), () -> {
+                // A group that waits for its check, or has been refused, is not the one to prune.
+                if (fetcher.mayReceive()) {
+                    pruner.prune();
+                }
+            });
         }
     }
 
@@ -116,13 +137,18 @@ public final class Receiver {
         }
     }
 
-    private void start(
-            Listener listener, Function<Call, Outcome> applier, BooleanSupplier mayBePartialOutage, Attempts attempts) {
+    private Fetcher start(
+            Listener listener,
+            @Nullable RenameCheck check,
+            Function<Call, Outcome> applier,
+            BooleanSupplier mayBePartialOutage,
+            Attempts attempts) {
         var workers = new Workers(listener, applier, mayBePartialOutage, attempts, gate, broker, publisher, problems);
-        var fetcher = new Fetcher(listener.options(), broker, workers, problems);
+        var fetcher = new Fetcher(listener.options(), check, broker, workers, problems);
         fetcher.start(settings.startup().failFast());
         workers.startRenewals();
         running.put(listener.options().name(), new Running(fetcher, workers));
+        return fetcher;
     }
 
     public Health health() {
@@ -142,6 +168,7 @@ public final class Receiver {
         }
         boolean isReady = current.isEmpty();
         current.putAll(problems.failingLoops());
+        current.putAll(problems.notices());
         blockedByListener.forEach((name, blocked) ->
                 blocked.problem().ifPresent(text -> current.put("Locking the rows of " + name, text)));
         Optional<Health.Handler> oldest = running.values().stream()

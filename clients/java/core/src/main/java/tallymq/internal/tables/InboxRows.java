@@ -1,11 +1,15 @@
 package tallymq.internal.tables;
 
 import java.sql.SQLException;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
+import java.util.Optional;
+import java.util.Set;
 import java.util.SortedMap;
 import java.util.TreeMap;
+import java.util.TreeSet;
 
 /**
  * One group's rows of tallymq_inbox for one topic. A row commits with a handler's effect, so a message that finds its
@@ -65,6 +69,26 @@ public record InboxRows(Sql sql, String group, String topic) {
     public boolean hasOtherHash(String id, long hash) throws SQLException {
         String query = "SELECT 1 FROM tallymq_inbox WHERE queue_offset < 0 AND queue_offset <> ? AND " + byKey();
         return sql.exists(query, hash, group, id);
+    }
+
+    /**
+     * Returns another group that has rows of the topic, unless this group has some too. It may read the whole table.
+     *
+     * @param ignored the groups that do not count
+     * @param limit the time for each of two queries
+     */
+    public Optional<String> findPredecessor(Set<String> ignored, Duration limit) throws SQLException {
+        String select = "SELECT consumer_group FROM tallymq_inbox WHERE topic = ? AND consumer_group ";
+        if (!sql.rowsWithin(limit, select + "= ? LIMIT 1", topic, group).isEmpty()) {
+            return Optional.empty();
+        }
+        var excluded = new TreeSet<>(ignored);
+        excluded.add(group);
+        excluded.add(""); // The pruner's notices on MySQL belong to no group.
+        String others = select + "NOT IN (" + Sql.repeat("?", excluded.size()) + ") LIMIT 1";
+        return sql.rowsWithin(limit, others, topic, excluded).stream()
+                .map(row -> row.text(0))
+                .findFirst();
     }
 
     /** Scans the group's next rows in the order of the primary key, for those that were created before a time. */

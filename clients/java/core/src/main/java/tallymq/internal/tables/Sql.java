@@ -5,6 +5,7 @@ import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
@@ -284,6 +285,15 @@ public record Sql(Connection connection, boolean isPostgres, boolean mayMerge) {
 
     List<Row> rows(String text, Object... parameters) throws SQLException {
         try (var statement = connection.prepareStatement(text)) {
+            bind(statement, parameters);
+            return readRows(statement.executeQuery());
+        }
+    }
+
+    /** Like {@link #rows}, for a query that no index bounds. The driver ends it after the limit. */
+    List<Row> rowsWithin(Duration limit, String text, Object... parameters) throws SQLException {
+        try (var statement = connection.prepareStatement(text)) {
+            statement.setQueryTimeout((int) limit.toSeconds());
             bind(statement, parameters);
             return readRows(statement.executeQuery());
         }

@@ -1,6 +1,7 @@
 package tallymq.internal.tables;
 
 import java.sql.SQLException;
+import java.sql.SQLTimeoutException;
 import java.util.Optional;
 import tallymq.TallyException;
 import tallymq.internal.common.Causes;
@@ -35,6 +36,12 @@ public final class SqlErrors {
     /** Returns whether a statement has reached a limit of its time, or of its wait for a lock. */
     static boolean isTimeout(Throwable error) {
         return has(error, "55P03|57014|1205|1969|3572");
+    }
+
+    /** Returns whether JDBC's query timeout, or the server's own limit, has ended a statement. */
+    public static boolean isQueryTimeout(Throwable error) {
+        return has(error, "57014|1969|3024")
+                || Causes.of(error, SQLTimeoutException.class).findAny().isPresent();
     }
 
     public static boolean isLostConnection(Throwable error) {
