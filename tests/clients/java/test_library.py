@@ -91,7 +91,7 @@ def test_the_situations_and_the_starter(cluster, boot, database, tags, tmp_path)
     other_classes = "Commit Situations Faults Saga Lifecycle ManagedDatabase OwnRows"
     if boot == java.BOOT_4:
         # These do not depend on the database. Maven has run the first two under Boot 3.
-        other_classes += " TestMode Interceptor Sending"
+        other_classes += " TestMode Interceptor Sending Flush"
     if (boot, database) == (java.BOOT_4, Postgres):
         other_classes += " Guide"  # Only once, because its topics have fixed names.
         prepare_guide(boot, cluster, tmp_path)

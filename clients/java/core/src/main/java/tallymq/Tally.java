@@ -1,5 +1,6 @@
 package tallymq;
 
+import java.time.Duration;
 import java.util.Collection;
 
 /**
@@ -45,5 +46,22 @@ public interface Tally {
     default void sendWithoutTransaction(Message message) {
         throw new UnsupportedOperationException(
                 getClass().getName() + " does not implement sendWithoutTransaction, so the message is not sent.");
+    }
+
+    /**
+     * Waits until the broker has the decisions of all transactions that had ended before this call. Call it after the
+     * commit, in a process that may be frozen or ended without a close. It does not wait for open transactions.
+     *
+     * <pre>{@code
+     * payments.pay(from, to, amount);
+     * tally.flush(Duration.ofSeconds(5));
+     * }</pre>
+     *
+     * @return false if a message may still wait for a check, as after the timeout or an interrupt. That is no failure of
+     *     its transaction, so do not repeat the transaction. A lambda, or a wrapper that does not override this method,
+     *     cannot tell, and returns false.
+     */
+    default boolean flush(Duration timeout) {
+        return false;
     }
 }

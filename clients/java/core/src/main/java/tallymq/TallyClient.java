@@ -93,6 +93,11 @@ public final class TallyClient implements Tally, AutoCloseable {
         engine.send(Encoded.of(message, json));
     }
 
+    @Override
+    public boolean flush(Duration timeout) {
+        return engine.flush(timeout);
+    }
+
     /** The messages are built inside the publish, so that a null argument also rules out the commit. */
     private void publishing(Supplier<List<Message>> messages) {
         Transaction transaction = transactions.current();

@@ -108,6 +108,11 @@ public final class Engine implements Publisher, AutoCloseable {
         sagaGuard.noteSent(message);
     }
 
+    /** Takes no lock, because a close may be waiting for the handler that calls it. */
+    public boolean flush(Duration timeout) {
+        return sender == null || sender.flush(timeout);
+    }
+
     public synchronized void listen(List<Listener> listeners) {
         // Each listener's check for a rename needs the groups of the later ones too.
         listeners.forEach(receiver::noteGroup);

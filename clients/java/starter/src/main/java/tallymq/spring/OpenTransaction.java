@@ -225,6 +225,9 @@ final class OpenTransaction implements TransactionSynchronization, SavepointList
     @Override
     public void afterCommit() {
         hasCommitted = true;
+        if (transaction != null) {
+            transaction.noteCommitted();
+        }
     }
 
     /** Ignores the reported status, which can be wrong in both directions. */

@@ -1,9 +1,11 @@
 package tallymq.spring;
 
+import java.time.Duration;
 import java.util.Collection;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 import org.springframework.beans.factory.ObjectProvider;
+import org.springframework.beans.factory.config.SingletonBeanRegistry;
 import tallymq.Message;
 import tallymq.Tally;
 
@@ -13,10 +15,12 @@ import tallymq.Tally;
  */
 class SpringTally implements Tally {
     private final ObjectProvider<TallyRuntime> provider;
+    private final SingletonBeanRegistry singletons;
     private volatile @Nullable TallyRuntime found;
 
-    SpringTally(ObjectProvider<TallyRuntime> provider) {
+    SpringTally(ObjectProvider<TallyRuntime> provider, SingletonBeanRegistry singletons) {
         this.provider = provider;
+        this.singletons = singletons;
     }
 
     @Override
@@ -37,6 +41,13 @@ class SpringTally implements Tally {
     @Override
     public void sendWithoutTransaction(Message message) {
         runtime().send(message);
+    }
+
+    @Override
+    public boolean flush(Duration timeout) {
+        // Before the runtime exists nothing has been published, and creating it would open connections.
+        boolean exists = found != null || singletons.containsSingleton("tallyRuntime");
+        return !exists || runtime().flush(timeout);
     }
 
     private TallyRuntime runtime() {

@@ -47,8 +47,8 @@ public final class TallyAutoConfiguration {
         }
 
         @Bean
-        Tally tally(ObjectProvider<TallyRuntime> provider) {
-            return new SpringTally(provider);
+        Tally tally(ObjectProvider<TallyRuntime> provider, ConfigurableApplicationContext context) {
+            return new SpringTally(provider, context.getBeanFactory());
         }
 
         @Bean

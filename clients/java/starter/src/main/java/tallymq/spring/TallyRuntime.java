@@ -2,6 +2,7 @@ package tallymq.spring;
 
 import io.micrometer.observation.ObservationRegistry;
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Objects;
@@ -107,6 +108,10 @@ final class TallyRuntime implements SmartLifecycle, AutoCloseable {
 
     void send(Message message) {
         observations.publish(List.of(message), traced -> engine.send(Encoded.of(traced.get(0), json.writer())));
+    }
+
+    boolean flush(Duration timeout) {
+        return engine.flush(timeout);
     }
 
     Health health() {

@@ -1,6 +1,7 @@
 package tallymq.spring;
 
 import java.lang.System.Logger.Level;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.HashMap;
@@ -81,6 +82,12 @@ public final class TestTally implements Tally {
     public void sendWithoutTransaction(Message message) {
         encode(message);
         committed.add(message);
+    }
+
+    /** Returns true, because a message is published as soon as its transaction has committed. */
+    @Override
+    public boolean flush(Duration timeout) {
+        return true;
     }
 
     /** Returns the messages of committed transactions, and then those of this thread's open transaction. */

@@ -118,6 +118,7 @@ public final class Conformance {
                 Message message = Message.of(command.topic(), command.payload()).withKey(command.key());
                 call(command, () -> tally.sendWithoutTransaction(message));
             }
+            case "flush" -> new Thread(() -> flush(command)).start();
             case "read" -> call(command, () -> new JdbcTemplate(pool).execute("SELECT 1"));
             case "health" -> emit(SpringService.health((ApplicationContext) service));
             case "cancel" -> script.ifPresent(found -> found.thread().interrupt());
@@ -210,6 +211,11 @@ public final class Conformance {
             pool.close();
         }
         emit(Map.of("event", "stopped"));
+    }
+
+    private void flush(Command command) {
+        boolean isFinished = tally.flush(Duration.ofMillis(command.timeoutMs()));
+        emit(Map.of("event", "flushed", "id", command.id(), "finished", isFinished));
     }
 
     private Script register(String id, Thread thread, boolean hangs) {

@@ -75,6 +75,7 @@ final class Protocol {
             TextValues values,
             String traceparent,
             long delayMs,
+            long timeoutMs,
             String reason,
             Object result) {
         Object payload() {

@@ -17,6 +17,7 @@ import tallymq.TallyException;
  */
 public final class Transaction {
     private final Connection connection;
+    private final Queue<Runnable> finalCallbacks = new ConcurrentLinkedQueue<>();
     private final Queue<Runnable> endCallbacks = new ConcurrentLinkedQueue<>();
     private final Map<List<String>, Integer> countsByTopicAndTag = new HashMap<>();
     private Runnable failureCallback = () -> {};
@@ -96,6 +97,16 @@ public final class Transaction {
         failureCallback.run();
     }
 
+    /** Runs a callback as soon as the outcome cannot change, which may be before {@link #end}. */
+    public void whenFinal(Runnable callback) {
+        finalCallbacks.add(callback);
+    }
+
+    /** The owner calls this if the application's code runs between COMMIT and {@link #end}, where it may flush. */
+    public void noteCommitted() {
+        runAll(finalCallbacks);
+    }
+
     public void whenEnded(Runnable callback) {
         endCallbacks.add(callback);
     }
@@ -128,8 +139,13 @@ public final class Transaction {
 
     /** Runs each callback once. Another thread may call this too, once it has closed the connection. */
     public void end() {
+        runAll(endCallbacks);
+        runAll(finalCallbacks);
+    }
+
+    private static void runAll(Queue<Runnable> callbacks) {
         Runnable callback;
-        while ((callback = endCallbacks.poll()) != null) {
+        while ((callback = callbacks.poll()) != null) {
             callback.run();
         }
     }

@@ -29,6 +29,7 @@ final class Decider {
     private final Broker broker;
     private final Resolver resolver;
     private final MarkerCleaner cleaner;
+    private final Unconfirmed unconfirmed;
     private final Problems problems;
     /** What health reports from the second failure, which ends the readiness. */
     private final String activity;
@@ -43,10 +44,18 @@ final class Decider {
     private final Semaphore calls = new Semaphore(CALLS_MAX);
     private int failures;
 
-    Decider(String name, String loop, Broker broker, Resolver resolver, MarkerCleaner cleaner, Problems problems) {
+    Decider(
+            String name,
+            String loop,
+            Broker broker,
+            Resolver resolver,
+            MarkerCleaner cleaner,
+            Unconfirmed unconfirmed,
+            Problems problems) {
         this.broker = broker;
         this.resolver = resolver;
         this.cleaner = cleaner;
+        this.unconfirmed = unconfirmed;
         this.problems = problems;
         this.activity = "Reading markers for " + name;
         this.loop = loop;
@@ -55,7 +64,9 @@ final class Decider {
     }
 
     void submit(Half half) {
-        if (unresolved.size() < Sender.HALVES_MAX && unresolved.add(half.id())) {
+        if (unresolved.size() >= Sender.HALVES_MAX) {
+            unconfirmed.giveUp(half.id());
+        } else if (unresolved.add(half.id())) {
             waiting.add(half);
         }
     }
@@ -90,9 +101,11 @@ final class Decider {
             resolver.resolve(batch, (half, commit) -> {
                 send(half, commit);
                 undecided.remove(half);
-                unresolved.remove(half.id());
             });
-            undecided.forEach(half -> unresolved.remove(half.id()));
+            for (Half half : undecided) {
+                unresolved.remove(half.id());
+                unconfirmed.giveUp(half.id());
+            }
             failures = 0;
             problems.clear(activity);
             problems.clear(loop);
@@ -114,11 +127,16 @@ final class Decider {
                 .build();
         var method = commit ? BrokerGrpc.getCommitMethod() : BrokerGrpc.getRollbackMethod();
         calls.acquireUninterruptibly();
+        // Before the call can fail, so that a flush can submit the half message again.
+        unresolved.remove(half.id());
         broker.start(method, request).whenComplete((reply, error) -> {
             if (error != null) {
                 failed(half, error);
-            } else if (commit) {
-                cleaner.deleteSoon(half.id());
+            } else {
+                if (commit) {
+                    cleaner.deleteSoon(half.id());
+                }
+                unconfirmed.confirm(half.id());
             }
             calls.release();
         });
@@ -126,9 +144,21 @@ final class Decider {
 
     private void failed(Half half, Throwable error) {
         switch (error instanceof TallyException refusal ? refusal.errorName() : "") {
-            case "ALREADY_COMMITTED" -> {} // Another process has sent the commit, and then deleted the marker.
-            case "ALREADY_ROLLED_BACK" -> MarkerCleaner.reportDisagreement(half.id());
-            default -> problems.warn("Sending a decision", error);
+            // Another process has sent the commit, and then deleted the marker.
+            case "ALREADY_COMMITTED" -> unconfirmed.confirm(half.id());
+            case "ALREADY_ROLLED_BACK" -> {
+                MarkerCleaner.reportDisagreement(half.id());
+                unconfirmed.forget(half.id());
+            }
+            // It has expired since its decision, or a restore has lost it. No repeat could tell.
+            case "UNKNOWN_TRANSACTION" -> {
+                problems.warn("Sending a decision", error);
+                unconfirmed.forget(half.id());
+            }
+            default -> {
+                problems.warn("Sending a decision", error);
+                unconfirmed.giveUp(half.id());
+            }
         }
     }
 }

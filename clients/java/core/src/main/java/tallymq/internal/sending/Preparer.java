@@ -5,8 +5,10 @@ import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.Semaphore;
+import org.jspecify.annotations.Nullable;
 import tallymq.TallyException;
 import tallymq.internal.broker.Broker;
+import tallymq.internal.common.Causes;
 import tallymq.internal.common.Problems;
 import tallymq.internal.common.Settings;
 import tallymq.v1.BrokerGrpc;
@@ -23,12 +25,14 @@ final class Preparer {
 
     private final Settings settings;
     private final Broker broker;
+    private final Unconfirmed unconfirmed;
     private final Problems problems;
     private final Semaphore abandonedKib = new Semaphore(ABANDONED_KIB_MAX);
 
-    Preparer(Settings settings, Broker broker, Problems problems) {
+    Preparer(Settings settings, Broker broker, Unconfirmed unconfirmed, Problems problems) {
         this.settings = settings;
         this.broker = broker;
+        this.unconfirmed = unconfirmed;
         this.problems = problems;
     }
 
@@ -67,10 +71,35 @@ final class Preparer {
     /** No marker will be written. A repeat of the request returns the handle for the rollback. */
     private void abandon(PrepareTransactionRequest request) {
         int kib = 32 + (request.getSerializedSize() >> 10);
-        if (abandonedKib.tryAcquire(kib)) {
+        String id = request.getRequestId();
+        unconfirmed.send(id, kib, () -> {
+            if (!abandonedKib.tryAcquire(kib)) {
+                unconfirmed.giveUp(id);
+                return;
+            }
             broker.start(BrokerGrpc.getPrepareMethod(), request)
                     .thenCompose(this::rollBack)
-                    .whenComplete((reply, error) -> abandonedKib.release(kib));
+                    .whenComplete((reply, error) -> {
+                        abandonedKib.release(kib);
+                        noteOutcome(id, error);
+                    });
+        });
+    }
+
+    private void noteOutcome(String id, @Nullable Throwable error) {
+        if (error == null) {
+            unconfirmed.confirm(id);
+            return;
+        }
+        TallyException refusal =
+                Causes.of(error, TallyException.class).findFirst().orElse(null);
+        if (refusal == null || refusal.isRetryable()) {
+            unconfirmed.giveUp(id);
+        } else if (refusal.errorName().equals("ALREADY_ROLLED_BACK")) {
+            unconfirmed.confirm(id);
+        } else {
+            // Each repeat would be refused too, and that does not prove that the first attempt was.
+            unconfirmed.forget(id);
         }
     }
 

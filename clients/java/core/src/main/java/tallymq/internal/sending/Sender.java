@@ -42,6 +42,7 @@ public final class Sender {
     private final Upkeep upkeep;
     private final Home home;
     private final Layouts layouts;
+    private final Unconfirmed unconfirmed;
     private final Preparer preparer;
     private final MarkerCleaner cleaner;
     private final Decider ended;
@@ -58,11 +59,14 @@ public final class Sender {
         upkeep = new Upkeep("upkeep", 2, problems);
         home = new Home(database, upkeep.executor(), settings.startup().failFast());
         layouts = broker.layouts();
-        preparer = new Preparer(settings, broker, problems);
+        unconfirmed = new Unconfirmed(settings.checkAfter());
+        preparer = new Preparer(settings, broker, unconfirmed, problems);
         cleaner = new MarkerCleaner(database, broker, settings.service());
         var resolver = new Resolver(database, home, settings.service(), problems);
-        ended = new Decider("decisions", "Deciding ended transactions", broker, resolver, cleaner, problems);
-        checked = new Decider("answers", "Answering transaction checks", broker, resolver, cleaner, problems);
+        ended = new Decider(
+                "decisions", "Deciding ended transactions", broker, resolver, cleaner, unconfirmed, problems);
+        checked = new Decider(
+                "answers", "Answering transaction checks", broker, resolver, cleaner, unconfirmed, problems);
         checks = new Checks(settings, broker, this::answer, problems);
         upkeep.monitor("Reaching the primary database", Duration.ofSeconds(10), home::heartbeat);
         upkeep.repeat("Deleting markers", Duration.ofSeconds(1), cleaner::deleteConfirmed);
@@ -117,11 +121,15 @@ public final class Sender {
     private String store(Transaction transaction, List<Message> batch, String databaseId) {
         Half half = layouts.place(batch, placed -> preparer.prepare(placed, databaseId));
         open.add(half.id());
-        transaction.whenEnded(() -> {
-            ended.submit(half);
+        transaction.whenFinal(() -> {
+            unconfirmed.send(half.id(), /* kib= */ 1, () -> ended.submit(half));
             open.remove(half.id());
         });
         return half.id();
+    }
+
+    public boolean flush(Duration timeout) {
+        return unconfirmed.flush(timeout);
     }
 
     /** Sends the remaining decisions until the deadline, or the grace after it. Checks decide the rest. */
@@ -137,6 +145,7 @@ public final class Sender {
         }
         ended.stop();
         checked.stop();
+        unconfirmed.close();
         Future<?> deletion = upkeep.executor().submit(cleaner::deleteConfirmed);
         Threads.await(deletion::isDone, soon);
         upkeep.stop();
