@@ -184,7 +184,7 @@ func (c *Client) answer(ctx context.Context, check *pb.Check, answer *pb.CheckAn
 			decision := decisions[half.id.String()]
 			if set(half, decision); decision == Commit {
 				// An answer gets no reply, and a marker may be deleted only after one.
-				time.AfterFunc(confirmAfter, func() { c.producer.decideSoon(half, true, db.confirmed) })
+				time.AfterFunc(confirmAfter, func() { c.producer.confirmSoon(half, db.confirmed) })
 			}
 		}
 	}

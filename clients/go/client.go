@@ -222,7 +222,7 @@ func (c *Client) Close(ctx context.Context) (err error) {
 	c.closeOnce.Do(func() {
 		err = c.drain(ctx, c.stop, &c.consumers)
 		if err = cmp.Or(err, c.drain(ctx, c.refuse, &c.transactions)); err == nil {
-			err = c.producer.flush(ctx)
+			err = c.producer.awaitIdle(ctx)
 		}
 		if db := c.database.Load(); db != nil && err == nil {
 			// Some drivers ignore ctx while their server is silent. Markers that stay are left to a sweep.

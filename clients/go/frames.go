@@ -77,6 +77,11 @@ func (p *producer) newIdentity(ctx context.Context) *pb.FrameIdentity {
 	}
 }
 
+// hasIssued reports whether an id is from one of this producer's frames.
+func (p *producer) hasIssued(id ID) bool {
+	return id.instance()-p.instance <= p.frames.Load()>>32
+}
+
 // batchesOf puts items into one batch for each queue, and gives them their ids.
 func batchesOf(identity *pb.FrameIdentity, items []*item) ([]*pb.Batch, [][]*item) {
 	groups := groupBy(items, (*item).queueKey)
@@ -151,6 +156,12 @@ func (p *producer) prepareFrame(ctx context.Context, shard uint32, items []*item
 	}
 	if err != nil {
 		p.setOpen(transactions, false)
+		if errors.Is(err, ErrOutcomeUnknown) {
+			// All messages of a joint frame are decided together, so the first stands for them.
+			for _, it := range items[:max(len(transactions), 1)] {
+				p.undecided.leave(it.id, request.Identity.DeadlineMs, p.broker.nowMs())
+			}
+		}
 		return nil, err
 	}
 	for i, half := range halves {

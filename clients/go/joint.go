@@ -66,6 +66,8 @@ func (p *producer) awaitJoint(ctx context.Context, messages []outgoing) (*Half, 
 		err  error
 	}
 	results := make(chan result)
+	// If the caller leaves, done is finished once the transaction is rolled back or left to the broker.
+	done := make(chan struct{})
 	p.busy.Add(1)
 	go func() {
 		defer p.busy.Add(-1)
@@ -75,7 +77,9 @@ func (p *producer) awaitJoint(ctx context.Context, messages []outgoing) (*Half, 
 		case results <- result{half, ids, err}:
 		case <-ctx.Done():
 			if err == nil {
-				p.decideSoon(half, false, nil)
+				p.rollBackAbandoned(half, done)
+			} else {
+				p.undecided.finish(done)
 			}
 		}
 	}()
@@ -83,6 +87,7 @@ func (p *producer) awaitJoint(ctx context.Context, messages []outgoing) (*Half, 
 	case r := <-results:
 		return r.half, r.ids, r.err
 	case <-ctx.Done():
+		p.undecided.add(done)
 		return nil, nil, unknownOutcome(ctx.Err())
 	}
 }
@@ -105,7 +110,7 @@ func (p *producer) retryJoint(ctx context.Context, messages []outgoing, deadline
 
 // prepareJoint stores the participant frames, each of which names the coordinator frame, and then the coordinator,
 // which lists them. Only the coordinator is decided and checked. The broker rolls back what an error leaves behind.
-func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half, []ID, error) {
+func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (_ *Half, _ []ID, err error) {
 	plan, err := p.planJoint(ctx, messages)
 	if err != nil {
 		return nil, nil, err
@@ -120,7 +125,16 @@ func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half
 		group  errgroup.Group
 		mu     sync.Mutex
 		listed pb.Participants
+		stored []ID // the first message of each frame that the broker has taken
 	)
+	// After an error, those frames hold up their keys until they are rolled back.
+	defer func() {
+		if err != nil {
+			for _, id := range stored {
+				p.leaveStored(id)
+			}
+		}
+	}()
 	// The shards proceed concurrently, and the frames of one shard in order.
 	for shard, frames := range plan.participants {
 		group.Go(func() error {
@@ -129,14 +143,15 @@ func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half
 				if err != nil {
 					return err
 				}
-				if !reply.Joint {
-					return p.undoJoint(frame, errNoJoint)
-				}
 				mu.Lock()
+				stored = append(stored, frame[0].id)
 				for _, half := range reply.Batches {
 					listed.Halves = append(listed.Halves, &pb.Participant{Shard: half.Shard, Index: half.Index, Batch: half.Batch})
 				}
 				mu.Unlock()
+				if !reply.Joint {
+					return p.undoJoint(frame, errNoJoint)
+				}
 			}
 			return nil
 		})
@@ -146,9 +161,11 @@ func (p *producer) prepareJoint(ctx context.Context, messages []outgoing) (*Half
 	}
 	reply, err := p.prepareFrame(ctx, home, last,
 		&pb.PrepareRequest{Identity: identity, Joint: &pb.PrepareRequest_Participants{Participants: &listed}})
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, nil, err
+	}
+	stored = append(stored, last[0].id)
+	switch {
 	case !reply.Joint:
 		return nil, nil, p.undoJoint(last, errNoJoint)
 	case last[0].handle.shard != home && len(listed.Halves) > 0:

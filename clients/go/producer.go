@@ -59,10 +59,13 @@ type item struct {
 	refusal       error
 	frameDeadline time.Time // only of a publish
 
-	// Once the item is finished, err is its result and done is closed. Without a waiting caller, then is called.
+	// Once the item is finished, err is its result and done is closed. A decision without a waiting caller has then,
+	// which is called first.
 	err  error
 	done chan struct{}
 	then func(error)
+	// isFromCheck is set for a decision that repeats the answer to a check, and so is none of Flush's business.
+	isFromCheck bool
 
 	// lane.mu guards these.
 	isSent, isFinished, isAbandoned bool
@@ -88,14 +91,15 @@ type lane struct {
 
 // producer sends messages and decisions.
 type producer struct {
-	client   *Client
-	broker   *broker
-	instance uint64
-	frames   atomic.Uint64
-	turn     atomic.Uint32 // spreads messages without a key over the queues
-	buffer   *semaphore.Weighted
-	busy     atomic.Int64 // the senders of all lanes, and the joint prepares
-	holds    keyHolds
+	client    *Client
+	broker    *broker
+	instance  uint64
+	frames    atomic.Uint64
+	turn      atomic.Uint32 // spreads messages without a key over the queues
+	buffer    *semaphore.Weighted
+	busy      atomic.Int64 // the senders of all lanes, and the joint prepares
+	holds     keyHolds
+	undecided undecided
 
 	lanesMu sync.RWMutex
 	lanes   map[laneKey]*lane
@@ -270,6 +274,8 @@ func (p *producer) await(ctx context.Context, l *lane, it *item) error {
 	case !it.isSent:
 		it.isAbandoned = true
 		return unavailable(ctx.Err())
+	case l.kind == preparing:
+		p.undecided.add(it.done) // The transaction ends now, but its rollback must wait for the frame.
 	}
 	it.isAbandoned = true
 	return unknownOutcome(ctx.Err())
@@ -309,12 +315,14 @@ func (p *producer) sendFrame(l *lane) {
 	}
 	for _, it := range items {
 		switch {
-		case it.then != nil:
-			it.then(it.err)
-		case it.isAbandoned && l.kind == preparing && it.err == nil:
-			p.decideSoon(&Half{p, it.id, it.handle}, false, nil)
-		default:
+		case l.kind == deciding:
+			p.finishDecision(it)
+		case l.kind == publishing || !it.isAbandoned:
 			close(it.done)
+		case it.err == nil:
+			p.rollBackAbandoned(&Half{p, it.id, it.handle}, it.done)
+		default:
+			p.undecided.finish(it.done)
 		}
 	}
 }
@@ -345,15 +353,30 @@ func (p *producer) cut(l *lane) []*item {
 // decide stores a decision, and waits for the result.
 func (p *producer) decide(ctx context.Context, half *Half, commit bool) error {
 	it := p.decision(half, commit)
-	it.done = make(chan struct{})
-	l := p.lane(laneKey{shard: half.handle.shard, kind: deciding})
-	p.add(l, it)
-	return p.await(ctx, l, it)
+	return p.await(ctx, p.queueDecision(it), it)
 }
 
 // decideSoon stores a decision in the background, and then calls confirmed unless that is nil. After a failure, a
 // check decides instead.
 func (p *producer) decideSoon(half *Half, commit bool, confirmed func(ID)) {
+	p.queueDecision(p.backgroundDecision(half, commit, confirmed))
+}
+
+// confirmSoon is decideSoon for a commit with which this process has answered a check.
+func (p *producer) confirmSoon(half *Half, confirmed func(ID)) {
+	it := p.backgroundDecision(half, true, confirmed)
+	it.isFromCheck = true
+	p.queueDecision(it)
+}
+
+// rollBackAbandoned rolls back a half message that was stored after its caller had left, and then finishes done.
+func (p *producer) rollBackAbandoned(half *Half, done chan struct{}) {
+	it := p.backgroundDecision(half, false, nil)
+	it.done = done
+	p.queueDecision(it)
+}
+
+func (p *producer) backgroundDecision(half *Half, commit bool, confirmed func(ID)) *item {
 	it := p.decision(half, commit)
 	it.then = func(err error) {
 		switch {
@@ -367,7 +390,30 @@ func (p *producer) decideSoon(half *Half, commit bool, confirmed func(ID)) {
 			confirmed(half.id)
 		}
 	}
-	p.add(p.lane(laneKey{shard: half.handle.shard, kind: deciding}), it)
+	return it
+}
+
+// queueDecision adds a decision to its lane, and returns that lane.
+func (p *producer) queueDecision(it *item) *lane {
+	if !it.isFromCheck {
+		p.undecided.add(it.done)
+	}
+	l := p.lane(laneKey{shard: it.shard(), kind: deciding})
+	p.add(l, it)
+	return l
+}
+
+func (p *producer) finishDecision(it *item) {
+	isDecided := it.err == nil || errors.Is(it.err, ErrAlreadyRolledBack) || errors.Is(it.err, ErrAlreadyCommitted)
+	if isDecided {
+		p.undecided.forget(it.id) // An earlier try may have been given up.
+	} else if !it.isFromCheck {
+		p.leaveStored(it.id)
+	}
+	if it.then != nil {
+		it.then(it.err)
+	}
+	p.undecided.finish(it.done)
 }
 
 // rollBackSoon rolls back stored items in the background.
@@ -378,11 +424,14 @@ func (p *producer) rollBackSoon(items []*item) {
 }
 
 func (p *producer) decision(half *Half, commit bool) *item {
-	return &item{id: half.id, handle: half.handle, commit: commit, deadline: time.Now().Add(p.client.config.Timeout)}
+	return &item{
+		id: half.id, handle: half.handle, commit: commit, deadline: time.Now().Add(p.client.config.Timeout),
+		done: make(chan struct{}),
+	}
 }
 
-// flush waits until no frame is queued or in flight.
-func (p *producer) flush(ctx context.Context) error {
+// awaitIdle waits until no frame is queued or in flight.
+func (p *producer) awaitIdle(ctx context.Context) error {
 	for p.busy.Load() > 0 {
 		if !sleep(ctx, time.Millisecond) {
 			return ctx.Err()
@@ -403,9 +452,18 @@ func (p *producer) setOpen(items []*item, isOpen bool) {
 	}
 }
 
-// forget leaves a transaction to the checks.
+// forget leaves a transaction to the checks, unless it has been decided.
 func (p *producer) forget(id ID) {
-	p.setOpen([]*item{{id: id}}, false)
+	if p.isOpen(id) {
+		p.setOpen([]*item{{id: id}}, false)
+		p.leaveStored(id)
+	}
+}
+
+// leaveStored tells Flush that this client will not decide a stored half message.
+func (p *producer) leaveStored(id ID) {
+	const storableUntilMs = 0
+	p.undecided.leave(id, storableUntilMs, p.broker.nowMs())
 }
 
 func (p *producer) isOpen(id ID) bool {

@@ -92,8 +92,8 @@ func causeOfFailedMigration(ctx context.Context, err, lockErr error) error {
 // work gave to out are delivered. If it returns an error or panics, neither happens.
 //
 // Transact returns once the database has committed; the messages become visible a moment later, even if the process
-// dies. After ErrOutcomeUnknown, both may have happened. After any other error, neither has. Transact does not run work
-// again. Once COMMIT is sent, Transact waits for its result even if ctx ends.
+// dies; Client.Flush waits for that. After ErrOutcomeUnknown, both may have happened. After any other error, neither
+// has. Transact does not run work again. Once COMMIT is sent, Transact waits for its result even if ctx ends.
 //
 // The transaction has the default isolation level of the pool's connections. It fails with ErrTxUndone if work rolls
 // back a savepoint inside which it has published, so publish after the savepoint is released.

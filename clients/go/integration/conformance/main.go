@@ -89,7 +89,7 @@ func main() {
 		var next command
 		check(stdin.Decode(&next))
 		switch next.Command {
-		case "start", "stop", "begin", "cancel", "send", "read", "health":
+		case "start", "stop", "begin", "cancel", "send", "read", "flush", "health":
 			control <- next
 		default:
 			if queue, isOpen := queues.Load(next.ID); isOpen {

@@ -48,6 +48,8 @@ func (s service[Tx]) run() error {
 			go func() { emitEnd(next.ID, errorOf(s.client.Publish(ctx, messageOf(next)))) }()
 		case "read":
 			go func() { emitEnd(next.ID, s.execInPool(ctx, "SELECT 1")) }()
+		case "flush":
+			go s.flush(next)
 		case "health":
 			emitHealth(s.client.Health())
 		}
@@ -122,6 +124,12 @@ func (s service[Tx]) transact(ctx context.Context, id string) error {
 		})
 	}
 	return s.store.Transact(ctx, func(tx Tx, out *tallymq.Out) error { return s.obey(ctx, ready, tx, out) })
+}
+
+func (s service[Tx]) flush(request command) {
+	ctx, cancel := context.WithTimeout(context.Background(), milliseconds(request.TimeoutMs))
+	defer cancel()
+	emit(map[string]any{"event": "flushed", "id": request.ID, "finished": s.client.Flush(ctx)})
 }
 
 func emitEnd(id string, err error) {
