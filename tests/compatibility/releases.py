@@ -24,6 +24,7 @@ VERSION_0_5 = "dcf80cd9"
 VERSION_0_6 = "4e560561"
 VERSION_0_7 = "0a045c3a"
 VERSION_0_8 = "24147729"
+VERSION_0_9 = "52bcb4f6"
 
 
 def recordings(pattern: str) -> list[Path]:

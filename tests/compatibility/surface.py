@@ -23,11 +23,18 @@ def packaging(pyproject: Path) -> dict:
     }
 
 
+def documented_metrics(page: Path) -> dict:
+    """Describe the metrics of the reference. Some have samples, and so labels, only after minutes of a fault."""
+    rows = re.findall(r"^\| `(tallymq_\w+)` \| (counter|gauge|histogram) \|([^|]*)\|", page.read_text("utf-8"), re.M)
+    return {f"documented metric {name}": [kind, *sorted(re.findall(r"`(\w+)`", labels))] for name, kind, labels in rows}
+
+
 def main(pyproject: Path, folder: Path, output: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     os.environ["XDG_CONFIG_HOME"] = str(folder / "config")
     with three_nodes(folder) as machine:
-        surface = packaging(pyproject) | declared() | observed(machine)
+        surface = packaging(pyproject) | documented_metrics(pyproject.parent / "docs/metrics.md")
+        surface |= declared() | observed(machine)
         surface |= features(folder / "features", machine.client_address)
     lines = [f"{json.dumps(name)}: {json.dumps(fact)}" for name, fact in sorted(surface.items())]
     output.write_bytes(lzma.compress(("{\n" + ",\n".join(lines) + "\n}\n").encode()))

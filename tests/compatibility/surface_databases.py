@@ -29,6 +29,7 @@ def database_commands(cli: NotingCli, folder: Path) -> dict:
     found = _served(cli, folder, "saga metrics", url, lambda: None)
     found |= _served(cli, folder, "relay run", url, lambda: cli.note("relay status", url, until=_has_rejected))
     cli.note("doctor", url)
+    cli.note("doctor --advice", url)
     cli.note("relay retry", url)
     found |= _served(cli, folder, "sink reserve --group archive --into archive --columns body=@body", url, lambda: None)
     return found

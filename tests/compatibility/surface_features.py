@@ -6,9 +6,10 @@ from pathlib import Path
 
 from tallymq import Tally
 from tests.compatibility import surface_peers
-from tests.compatibility.cli import succeeds
+from tests.compatibility.cli import Cli, succeeds
 from tests.compatibility.device import Device
 from tests.compatibility.endpoint import Endpoint
+from tests.compatibility.surface_apply import apply
 from tests.compatibility.surface_databases import database_commands
 from tests.compatibility.surface_http import http_api
 from tests.compatibility.surface_observed import NotingCli, json_shape, metrics, read
@@ -44,12 +45,16 @@ def features(folder: Path, source: str) -> dict:
             node.wait_ready()
             gateway.wait_ready()
             cli.note("mirror create copy --topic orders --group following --from", source)
+            _use_expiring_key(cli)
             _topics_and_groups(cli)
             _dead_letters(cli)
             _unfinished(cli)
+            _departures(cli)
             _purges(cli)
             _tenants(cli)
             found = _webhooks(cli, endpoint, folder)
+            found |= apply(cli, folder / "apply")
+            _expiring_key(cli)
             found |= http_api(node.metrics_port)
             _backups(cli, folder / "backups")
             found |= _status(cli, node, gateway)
@@ -119,6 +124,16 @@ def _unfinished(cli: NotingCli) -> None:
     cli.note("group unfinished patient", until=lambda code, found: code == 0 and found and found[0]["error"])
     cli.note("group retry patient")
     cli.note(f"group retry patient --id {'0' * 32}")
+
+
+def _departures(cli: NotingCli) -> None:
+    cli.note("group create leaving --topic jobs --attempts 3")
+    cli.note("group show leaving")
+    cli.note("group update leaving --topic jobs --remove-override")
+    cli.note("group update leaving --remove-override")
+    for line in ("jobs --dry-run", "jobs", "jobs --yes", "urgent --yes"):
+        cli.note(f"group leave leaving {line}")
+    cli.note("group leave missing jobs --yes")
 
 
 def _purges(cli: NotingCli) -> None:
@@ -204,6 +219,17 @@ def _devices(cli: NotingCli, address: str) -> None:
     cli.note("user suspend lamp")
     cli.note("user resume lamp")
     cli.run("user delete lamp --yes")
+
+
+def _use_expiring_key(cli: NotingCli) -> None:
+    """A periodic scan finds the use, so it comes long before `_expiring_key`."""
+    key = cli.run("user create ageing --expires-after 1d")["access_key"]
+    Cli(cli.server, key).run("topic list")
+
+
+def _expiring_key(cli: NotingCli) -> None:
+    """Wait for the scan before anything lists the users, whose shape depends on it."""
+    cli.note("user show ageing", until=lambda code, user: code == 0 and user["expiring"])
 
 
 def _users(cli: NotingCli, node: Node) -> None:

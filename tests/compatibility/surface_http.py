@@ -43,6 +43,8 @@ def http_api(port: int) -> dict:
         http.note(f"GET {path}")
     http.note("GET groups/web/unfinished-messages")
     http.note(f"POST {GROUP}/queues/0/retry", {})
+    http.api.call("PUT groups/idle", {})
+    http.note("POST topics/web/groups/idle/leave", {"dry_run": True})
     http.note("POST cluster/finish-upgrade", {"dry_run": True})
     return http.found | openapi_facts(json.loads(read(port, "/openapi.json")))
 

@@ -6,7 +6,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.compatibility import archives, batches_and_waits, features, remoting, turns
+from tests.compatibility import archives, batches_and_waits, departures, features, remoting, turns
 from tests.compatibility.cli import Cli
 from tests.compatibility.comparison import recorded_part
 from tests.compatibility.device import Device
@@ -126,6 +126,8 @@ def check_that_every_feature_continues(archive, tmp_path, *, from_backup):
                 batches_and_waits.check_work(administrator, f"{tenant}-waits", waits, is_restored=from_backup)
             if "turns" in notes[tenant]:  # Recorded since 0.8.0.
                 turns.check_work(administrator, f"{tenant}-turns", notes[tenant]["turns"])
+            if "departures" in notes[tenant]:  # Recorded since 0.9.0.
+                departures.check_work(administrator, f"{tenant}-left", notes[tenant]["departures"])
         # A new backup shares files with the recorded one.
         administrator.run("backup create", tmp_path / "backup")
         administrator.run("backup verify --all", tmp_path / "backup")
