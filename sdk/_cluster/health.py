@@ -22,7 +22,7 @@ from tallymq._cluster.space import contents, is_full, space_advice
 from tallymq._cluster.stalls import stall_notices, unread_topics
 from tallymq._cluster.survey import Answer, Survey, shards_text
 from tallymq._cluster.uneven_load import uneven_load_notices
-from tallymq._cluster.upgrade import upgrade_notices
+from tallymq._cluster.upgrade import release_order, upgrade_notices
 from tallymq._cluster.zones import ZoneLoss, zone_losses, zone_notices
 from tallymq.proto import admin_pb2 as admin
 
@@ -158,7 +158,7 @@ def _nodes(cluster_view: Survey) -> Iterator[Finding]:
         message = "The nodes do not agree on who belongs to the cluster."
         advice = "Retry in a few seconds: shard 0 replicates membership. If it persists, see `tallymq shard show 0`."
         yield Finding("nodes", PROBLEM, cluster_view.cluster, message, advice)
-    versions = sorted({answer.report.version for answer in cluster_view.responding})
+    versions = sorted({answer.report.version for answer in cluster_view.responding}, key=release_order)
     if len(versions) > 1:
         message = f"The nodes run different versions: {', '.join(versions)}."
         yield Finding("nodes", NOTICE, cluster_view.cluster, message, "Bring all to one version, a node at a time.")

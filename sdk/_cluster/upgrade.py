@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Set
 
 from tallymq._cluster.setup import Notice
@@ -41,6 +42,11 @@ def last_old_node_notices(stopping: Set[str], cluster_view: Survey) -> Iterator[
         message = f"After {last}, no node is known to run the earlier version: the upgrade then cannot be undone."
         action = "To keep a way back, start the new version with the setting `hold_upgrades = true`."
         yield "upgrade", last, message, action
+
+
+def release_order(version: str) -> tuple[list[int], str]:
+    """Return a sort key by which 0.10.0 follows 0.9.0. It accepts any text, such as the version of a local build."""
+    return [int(number) for number in re.findall(r"[0-9]+", version)], version
 
 
 def _holders(cluster_view: Survey) -> list[str]:

@@ -304,6 +304,14 @@ def test_dead_letters_and_mixed_versions_are_only_notices() -> None:
     assert "all nodes run this version" in uncounted.findings[0].action, "one of an earlier version never counts them"
 
 
+def test_mixed_versions_are_listed_from_the_oldest_to_the_newest() -> None:
+    whole = well()
+    for answer, version in zip(whole.answers, ("0.10.0", "0.9.0", "0.10.1+patched"), strict=True):
+        answer.report.version = version
+    (finding,) = examine(whole, {}, NOW_MS).findings
+    assert finding.message == "The nodes run different versions: 0.9.0, 0.10.0, 0.10.1+patched."
+
+
 def test_the_notice_about_dead_letters_gives_a_command_that_runs_as_printed() -> None:
     counts = {("audit", ""): 1, ("bank", "fees"): 1, ("bank", "transfers"): 2}
     of_older_node, bank = examine(well(), counts, NOW_MS).findings
