@@ -43,9 +43,14 @@ AHEAD_MS_MAX = 10 * 60_000
 """How far a given epoch may be ahead of this machine's clock. It becomes the shards' time."""
 
 
-def new_epoch(newest_ms: int) -> int:
-    """Return an epoch for data whose newest entry is stamped `newest_ms`."""
-    return max(wall_ms(), newest_ms + 1)
+def new_epoch(newest_ms: int, previous: int = 0) -> int:
+    """Return an epoch for data whose newest entry is stamped `newest_ms`. It is above the data's `previous` epoch."""
+    now_ms = max(wall_ms(), newest_ms + 1)
+    if previous <= newest_ms:
+        return now_ms
+    # The previous epoch came from a clock that was ahead, and the shards have stepped back since. Rise at half speed,
+    # as fencing tokens do, so that two restores of one backup still differ and the clock catches up.
+    return max(now_ms, previous + 1 + (now_ms - newest_ms) // 2)
 
 
 def holds(settings: HostSettings, shard: int) -> bool:
@@ -61,7 +66,7 @@ def begin_epoch(opened: Opened, settings: HostSettings, epoch: int, survivor: Su
     """
     log, store = opened.log, opened.store
     replicas = [replica_of(log, store, shard) for shard in range(max(settings.shard_count, log.shard_count))]
-    _check_epoch(epoch, max(replica.stamped_ms for replica in replicas))
+    _check_epoch(epoch, replicas, is_given=survivor is None)
     if survivor is None and settings.joins:
         raise DirectoryRefused("A restore needs the settings of a bootstrap member, not of a node that joined.")
     write_epoch(settings.data_directory, EpochRecord(epoch, unfinished="recover" if survivor else "restore"))
@@ -91,8 +96,14 @@ def begin_epoch(opened: Opened, settings: HostSettings, epoch: int, survivor: Su
     return repairs
 
 
-def _check_epoch(epoch: int, newest_ms: int) -> None:
-    if not max(newest_ms, 1) <= epoch <= min(new_epoch(newest_ms) + AHEAD_MS_MAX, EPOCH_MAX):
+def _check_epoch(epoch: int, replicas: Sequence[Replica], *, is_given: bool) -> None:
+    newest_ms = max(replica.stamped_ms for replica in replicas)
+    # A recovery chooses its own epoch, above unapplied entries that may be far ahead of the states and the clock.
+    epoch_max = EPOCH_MAX
+    if is_given:
+        previous = max(epoch_state(replica.view).epoch for replica in replicas)
+        epoch_max = min(new_epoch(newest_ms, previous) + AHEAD_MS_MAX, EPOCH_MAX)
+    if not max(newest_ms, 1) <= epoch <= epoch_max:
         raise DirectoryRefused(
             f"The epoch {epoch} is not a time in Unix milliseconds between the newest entry, {newest_ms}, and now: "
             "check the number and this machine's clock."

@@ -48,6 +48,7 @@ class Remains:
         record: The epoch record of this node's directory.
         peers: The other members of the old cluster.
         shards: What is left of each shard.
+        state_format: The highest state format of the stores that the shards come from.
     """
 
     def __init__(self, opened: Opened, settings: HostSettings, others: Sequence[Source]) -> None:
@@ -61,6 +62,7 @@ class Remains:
         self._newest = [_most_recent(sources, shard) for shard in range(count)]
         self.peers = metadata.peers(settings)
         self.shards = [_remains_of(source, shard, metadata.topics) for shard, source in enumerate(self._newest)]
+        self.state_format = max(format_of(source.store) for source in self._newest)
         if not self.shards[METADATA_SHARD].last_index:
             raise DirectoryRefused(
                 f"The data directory {settings.data_directory} has no data of a cluster: recover another node."
@@ -71,10 +73,10 @@ class Remains:
         settings, epoch = self._settings, self.record.epoch
         if not _has_new_epoch(self.record):
             write_epoch(settings.data_directory, EpochRecord(epoch, unfinished="recover", is_merging=True))
-            check_format(self._opened.store, max(format_of(source.store) for source in self._newest))
+            check_format(self._opened.store, self.state_format)
             for shard, source in enumerate(self._newest):
                 catch_up(self._own, source, shard)
-            epoch = new_epoch(max(epoch, *(each.last_ms for each in self.shards)))
+            epoch = new_epoch(max(each.last_ms for each in self.shards), previous=epoch)
         # The other copy of a duplicated directory stays in the old epoch.
         note_duplicate(settings.data_directory, "")
         listening = Member(settings.node, settings.listen_host, settings.listen_port)

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 
+from tallymq.raftlog.apply.state_format import JUMPS_FORMAT
 from tallymq.raftlog.offline.survivor import Remains, ShardRemains, open_remains
 from tallymq.raftlog.settings import HostSettings, Member, SettingsRefused
 from tallymq.service.config.settings import ServerSettings, SettingsError
@@ -92,6 +93,8 @@ def _report(remains: Remains, settings: ServerSettings) -> Iterator[str]:
         yield "If another surviving node has a replica, add its data directory with --merge."
     if remains.peers:
         yield f"Removed from the cluster and fenced: {', '.join(peer.node for peer in remains.peers)}."
+    if remains.state_format < JUMPS_FORMAT:
+        yield "Versions before 0.4.0 cannot open the recovered data. To go back to one, recover with that version."
 
 
 def _row(shard: ShardRemains) -> tuple[str, ...]:

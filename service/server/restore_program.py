@@ -20,7 +20,7 @@ from tallymq._backup.progress import Progress
 from tallymq._backup.repository import Repository
 from tallymq._backup.storage import Storage, open_storage
 from tallymq.proto.refusals import BY_NAME, Error
-from tallymq.raftlog.apply.state_format import STATE_FORMAT_MAX, check_format
+from tallymq.raftlog.apply.state_format import JUMPS_FORMAT, STATE_FORMAT_MAX, check_format
 from tallymq.raftlog.errors import DirectoryFull
 from tallymq.raftlog.node.opening import close, open_node
 from tallymq.raftlog.offline.epoch import AHEAD_MS_MAX, begin_epoch, holds, new_epoch
@@ -39,7 +39,7 @@ from tallymq.service.server.program import FAILURE, OK, USAGE, complain, say
 NODE_FILES = ("starts.json", "starts.json.draft", "node.json")
 """In the order of their deletion: without node.json, the others would count as unrelated files."""
 NODE_FOLDERS = ("log", "state")
-RESTORE_RULES = 2
+RESTORE_RULES = 3
 """Raise it when a restore makes another state of the same backup, so that nodes cannot mix the two."""
 
 
@@ -74,6 +74,8 @@ def run(given: argparse.Namespace, settings: ServerSettings) -> int:
         return FAILURE
     for line in remarks:
         say(line)
+    if max(shard.state_format for shard in manifest.shards) < JUMPS_FORMAT:
+        say("Versions before 0.4.0 cannot open the restored data. To go back to one, restore with that version.")
     say(f"Restored backup {manifest.id} of cluster {manifest.cluster} into {settings.data}, as epoch {epoch}.")
     if given.epoch is None and (others := [each.node for each in settings.members if each.node != settings.node]):
         say(f"Run this on {', '.join(others)}, adding each node's settings, and then start all nodes:")
@@ -89,7 +91,9 @@ def _token(manifest: Manifest, epoch: int) -> str:
 
 
 def _choose_epoch(manifest: Manifest, token: str | None) -> int:
-    now = new_epoch(max(shard.time_ms for shard in manifest.shards))
+    # A manifest does not name its epoch, but the terms continue from it.
+    previous = max(shard.term for shard in manifest.shards)
+    now = new_epoch(max(shard.time_ms for shard in manifest.shards), previous)
     if token is None:
         return now
     found = re.fullmatch(r"(\d{1,20})-\w+", token.strip().lower())

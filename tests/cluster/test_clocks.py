@@ -2,6 +2,8 @@
 
 import json
 import os
+import re
+import shutil
 import subprocess
 import sys
 import time
@@ -13,15 +15,16 @@ from pathlib import Path
 import pytest
 
 from tallymq import Refused, Tally
+from tallymq.admin import AccessKey
 from tallymq.proto import admin_pb2, admin_pb2_grpc
 from tests.support.nodes import CALL_S, Cluster, as_toml
 from tests.support.operating import Operated
+from tests.support.retention import SETTINGS, wait_for_retention
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_faketime]
 
 DAY_S = 86_400
-SETTINGS = {"free_bytes_min": 0, "segment_bytes": 4 << 20, "retention_interval_ms": 100}
 
 
 def set_clocks(nodes, ahead_s):
@@ -114,6 +117,57 @@ def test_clocks_that_boot_ahead_delete_nothing_and_are_corrected(tmp_path, count
         for node in cluster.nodes:
             post(node, "after")
         assert received(tally, count + 2) == [*["after"] * count, "first", "meanwhile"]
+        assert clock_actions(tally) == []
+
+
+def new_epoch(cluster, tally, way, ahead_s):
+    """Restore a fresh backup of the only node, or recover it, with its clock so far ahead. Return the epoch."""
+    (node,) = cluster.nodes
+    words = ["recover", "--accept-data-loss"]
+    if way == "restore":
+        words = ["restore", node.folder / "backups"]
+        tally.admin.create_backup(node.folder / "backups")
+    node.stop()
+    if way == "restore":
+        shutil.rmtree(node.data)
+    set_clocks([node], ahead_s)
+    command = [sys.executable, "-P", "-m", "tallymq.service", *words, "--config", node.folder / "node.toml"]
+    printed = subprocess.check_output(command, env=os.environ | node.environment, text=True)
+    node.start()
+    wait_time(cluster, ahead_s)
+    return int(re.search(r"epoch (\d+)", printed)[1])
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("way", ["restore", "recover"])
+def test_a_new_epoch_after_two_weeks_deletes_nothing_and_revives_no_key(tmp_path, way):
+    key = AccessKey.generate()
+    with started(tmp_path, 1) as (cluster, tally):
+        (first,) = tally.receive("t", group="g", limit=1)
+        first.reject("broken")
+        tally.publish("t", "delayed", delay=timedelta(days=1))
+        tally.admin.create_user("app", key, expires_after="1d")
+        new_epoch(cluster, tally, way, 15 * DAY_S)
+        wait_for_retention(tally)
+        assert received(tally, 1) == ["delayed"]
+        assert tally.admin.describe_topic("t").messages == 2
+        assert len(list(tally.admin.list_dead_letters("g", "t"))) == 1
+        assert tally.publish("t", "first", request_id="first").duplicate
+        assert clock_actions(tally) == []
+        with Tally(cluster.url, credential=key.credential) as expired, pytest.raises(Refused, match="expired"):
+            expired.admin.describe_topic("t")
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("way", ["restore", "recover"])
+def test_a_new_epoch_follows_a_corrected_clock_and_the_next_one_is_still_higher(tmp_path, way):
+    with started(tmp_path, 1) as (cluster, tally):
+        wrong_epoch = new_epoch(cluster, tally, way, 15 * DAY_S)
+        set_clocks(cluster.nodes, 0)
+        wait_time(cluster, 0)
+        tally.publish("t", "second")
+        assert new_epoch(cluster, tally, way, 0) > wrong_epoch
+        assert received(tally, 2) == ["first", "second"]
         assert clock_actions(tally) == []
 
 

@@ -11,12 +11,13 @@ from tallymq.txn.consumption.offsets import recalled
 from tallymq.txn.epochs import metadata, nodes, transactions
 from tallymq.txn.epochs.repairs import Repairs
 from tallymq.txn.epochs.shard import PAGE, StoppedShard
+from tallymq.txn.maintenance import time_steps
 from tallymq.txn.metadata import webhook
 from tallymq.txn.metadata.versioning import raise_version
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
 from tallymq.txn.model.state import CursorState
-from tallymq.txn.model.types import MACHINE_VERSION_11
+from tallymq.txn.model.types import MACHINE_VERSION_14
 from tallymq.txn.mqtt.layout import SERVERS, Server, last_number
 from tallymq.txn.mqtt.sessions import drop_server
 from tallymq.txn.queries.cross_shard import recorded_version
@@ -57,10 +58,11 @@ def _end_mqtt_connections(shard: StoppedShard) -> None:
 
 
 def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, repairs: Repairs) -> None:
-    """Store the epoch, in the metadata shard last: its record marks the whole run as complete."""
-    # Epochs need version 11. Newer ones than the data has are left to the running cluster, which may hold upgrades.
+    """Store the epoch and the jump to it, in the metadata shard last: its record marks the whole run as complete."""
+    # Jumps need version 14. Newer ones than the data has are left to the running cluster, which may hold upgrades.
     # Each node restores by itself, so a setting must not decide here: the replicas would differ.
-    version = max(MACHINE_VERSION_11, *(recorded_version(shard.view) for shard in shards))
+    version = max(MACHINE_VERSION_14, *(recorded_version(shard.view) for shard in shards))
+    newest_ms = max(shard.last_ms for shard in shards)
     for shard in reversed(shards):
         with shard.edit() as draft:
             if shard is shards[0]:
@@ -71,4 +73,6 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
                 counts = draft.counts()
                 draft.put_counts(replace(counts, topic_id_next=max(counts.topic_id_next, shard.epoch)))
             raise_version(draft, RaiseVersion(version))
+            # A shard that starts empty has nothing to age, but only a jump lets it follow a corrected clock.
+            time_steps.jump_to_epoch(draft, shard.last_ms or newest_ms)
             draft.put(keys.EPOCH, EpochState(shard.epoch, draft.index))

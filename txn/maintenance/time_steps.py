@@ -92,6 +92,17 @@ def step(draft: Draft, command: StepTime) -> Done:
     return Done()
 
 
+def jump_to_epoch(draft: Draft, last_ms: int) -> None:
+    """Record the time from the last surviving entry to a new epoch as a jump. The draft is stamped with the epoch."""
+    if not 0 < last_ms < draft.stamped_ms:
+        return
+    rising_ms = jumps.rising_ms(draft)
+    step(draft, StepTime(last_ms, draft.stamped_ms))
+    if jumps.rising_ms(draft) < rising_ms:
+        # Unlike an outage, the lost history may have issued fencing tokens, so their time rises through this jump.
+        draft.put(keys.CLOCK, replace(jumps.state_of(draft), highest_ms=rising_ms))
+
+
 def _new_grace_ms(draft: Draft, command: StepTime) -> int | None:
     """Return the wait after a new jump, or None before the state machine version that stores it."""
     if draft.machine_version() < MACHINE_VERSION_15:

@@ -1,8 +1,9 @@
 """The jumps of a shard's time, and how to compute ages that exclude them.
 
 A shard's time jumps ahead when the clocks show more elapsed time than any node has measured. That happens after an
-outage or a suspend of the whole shard, or when most clocks are wrong. These cases cannot be told apart, so the skipped
-time never counts towards an age at which something is deleted or forgotten. `maintenance.time_steps` records the jumps.
+outage or a suspend of the whole shard, in a new epoch, or when most clocks are wrong. A wrong clock cannot be told from
+the other cases, so the skipped time never counts towards an age at which something is deleted or forgotten.
+`maintenance.time_steps` records the jumps.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from tallymq.raftlog.wal.high_mark import HIGH_MARK_FILE
 from tallymq.raftlog.wal.log import NodeLog
 from tallymq.raftlog.wal.records import BLOCK_BYTES, Kind
 from tallymq.raftlog.wal.sparse import SPARSE_START, make_sparse
-from tallymq.txn.model.commands import CreateTopic, EnsureQueue, Publish, PutLayout, TrimQueue
+from tallymq.txn.model.commands import Barrier, CreateTopic, EnsureQueue, Publish, PutLayout, TrimQueue
 from tallymq.txn.model.layout import Layout
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.epoch import epoch_of
@@ -45,6 +45,8 @@ from tests.support.ports import free_port
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.sample(1, rest="long")
+
+DAY_MS = 86_400_000
 
 
 @pytest.fixture
@@ -315,6 +317,25 @@ def test_an_implausible_epoch_is_refused(nodes, history):
         with pytest.raises(DirectoryRefused, match="Unix milliseconds"):
             begin_epoch(opened, nodes[0], epoch)
     close(opened)
+
+
+def test_epochs_keep_rising_after_one_that_was_ahead_of_the_clock():
+    now_ms = wall_ms()
+    previous = now_ms + DAY_MS
+    soon = new_epoch(now_ms - 1_000, previous)
+    assert previous < soon < new_epoch(now_ms - DAY_MS, previous)
+
+
+def test_epochs_return_to_the_clock():
+    now_ms = wall_ms()
+    assert new_epoch(now_ms - 3 * DAY_MS, previous=now_ms - 2 * DAY_MS) <= wall_ms()
+
+
+def test_a_survivor_whose_unapplied_entries_are_ahead_of_the_clock_is_recovered(nodes, history):
+    ahead_ms = wall_ms() + DAY_MS
+    history[0][5] = encode_entry(ahead_ms, [(Barrier(), ())])
+    fill(nodes[0], history, [5])
+    assert recover(nodes[0]) > ahead_ms
 
 
 async def test_an_old_member_that_reaches_the_survivor_stops_for_good(nodes, history):
