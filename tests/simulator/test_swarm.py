@@ -150,7 +150,7 @@ def test_the_shards_catch_up_after_a_suspend_and_forget_nothing_early(seed: int)
 
 
 @pytest.mark.long
-def test_a_restore_just_after_a_suspend_goes_by_the_clock() -> None:
+def test_a_restore_just_after_a_suspend_forgets_nothing_early() -> None:
     schedule = [
         Fault(2 * SECOND_US, "suspend", NAMES),
         Fault(2 * SECOND_US + 1_000, "publish", NAMES),

@@ -59,12 +59,6 @@ class Lifetimes:
     def __init__(self) -> None:
         self._kept_until_ms: dict[bytes, int] = {}
 
-    def trust_clock(self, view: View) -> None:
-        """Go by the stored deadlines, as a new epoch does. They are early if the shard had not noticed a suspend."""
-        for key, kept_until_ms in self._kept_until_ms.items():
-            deadline_ms = reading(view).get(key, FrameState).deadline_ms
-            self._kept_until_ms[key] = min(kept_until_ms, deadline_ms - SLACK_MS)
-
     def check(self, view: View, entry: c.Entry, effects: Sequence[Effect], now_ms: int) -> None:
         """Note the effects of an entry, which `view` shows already. `now_ms` is the true time."""
         for effect in effects:

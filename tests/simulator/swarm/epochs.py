@@ -57,7 +57,6 @@ def begin(world: "Swarm", backup: Backup, survivor: "Node | None") -> None:
     ]
     for model in models:
         model.stamped_ms = world.now_ms
-        model.lifetimes.trust_clock(model.view)
     repairs = product.begin(shards, lost)
     _check_report(models, repairs)
     # The metadata adopts the newest options that any shard has, and with them its departures.
