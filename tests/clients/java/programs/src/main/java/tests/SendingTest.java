@@ -1,5 +1,6 @@
 package tests;
 
+import static java.nio.charset.StandardCharsets.UTF_8;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 import static org.assertj.core.api.Assertions.catchThrowable;
@@ -21,6 +22,8 @@ import java.util.stream.Stream;
 import org.hibernate.Session;
 import org.hibernate.SessionEventListener;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.params.ParameterizedTest;
+import org.junit.jupiter.params.provider.ValueSource;
 import org.springframework.orm.jpa.SharedEntityManagerCreator;
 import programs.Note;
 import programs.Services;
@@ -88,6 +91,25 @@ class SendingTest {
             }
         } finally {
             threads.shutdownNow();
+        }
+    }
+
+    /** A node says this goodbye to a process that was paused. gRPC's report depends on the last stream that it names. */
+    @ParameterizedTest
+    @ValueSource(ints = {0, Integer.MAX_VALUE})
+    void aCallThatMeetsAGoawayIsRepeatedAndStoredOnce(int lastStreamId) throws Exception {
+        try (var link = new NodeLink();
+                App app = new App("tallymq.nodes=" + link.address()).start();
+                App receiver = new App("topic=" + app.name).start(App.Collector.class)) {
+            link.sayGoodbyeAfter("in a transaction", lastStreamId);
+            app.send(app.message("in a transaction"));
+            link.sayGoodbyeAfter("without one", lastStreamId);
+            app.tally().sendWithoutTransaction(app.message("without one"));
+            app.send(app.message("last"));
+            assertThat(link.goodbyes).hasValue(2);
+            for (String body : List.of("in a transaction", "without one", "last")) {
+                assertThat(receiver.next().body()).asString(UTF_8).isEqualTo(body);
+            }
         }
     }
 

@@ -38,6 +38,18 @@ final class BrokerException extends TallyException {
                 text.contains(info.getReason()) ? text : info.getReason() + ": " + text, cause, info);
     }
 
+    /**
+     * Returns the code of a call's failure. A node ends a silent connection with the HTTP/2 error ENHANCE_YOUR_CALM,
+     * which gRPC reports as RESOURCE_EXHAUSTED. Only the text tells it from a message that is too large.
+     */
+    static Status.Code codeOf(Throwable cause) {
+        Status status = Status.fromThrowable(cause);
+        boolean isDropped = status.getCode() == Status.Code.RESOURCE_EXHAUSTED
+                && String.valueOf(status.getDescription()).contains("HTTP/2 error code: ENHANCE_YOUR_CALM")
+                && errorInfo(Status.trailersFromThrowable(cause)).getReason().isEmpty();
+        return isDropped ? Status.Code.UNAVAILABLE : status.getCode();
+    }
+
     static BrokerException tooOldForRetry(String node, Throwable cause) {
         var info = ErrorInfo.newBuilder().setReason("OUTCOME_UNKNOWN").putMetadata("retryable", "true");
         String text = "OUTCOME_UNKNOWN: The broker at " + node + " is too old for this retry. Finish the upgrade.";
@@ -52,7 +64,7 @@ final class BrokerException extends TallyException {
 
     private BrokerException(String text, Throwable cause, ErrorInfo info) {
         super(text, cause);
-        code = Status.fromThrowable(cause).getCode();
+        code = codeOf(cause);
         name = info.getReason();
         details = Map.copyOf(info.getMetadataMap());
     }

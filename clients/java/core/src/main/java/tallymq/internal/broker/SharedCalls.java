@@ -129,7 +129,7 @@ final class SharedCalls {
     }
 
     private <Q, R> void failed(Nodes.Node node, List<Member<Q, R>> members, Throwable cause) {
-        Status.Code code = Status.fromThrowable(cause).getCode();
+        Status.Code code = BrokerException.codeOf(cause);
         if (BrokerException.CONNECTION_FAILURES.contains(code)) {
             members.forEach(member -> member.finish(node, Futures.immediateFailedFuture(cause), 0));
             return;
