@@ -11,6 +11,7 @@ import { type Applier, atLeastOnce } from "./receiving/applier.js";
 import { Consumer } from "./receiving/consumer.js";
 import { Gate } from "./receiving/gate.js";
 import { InboxApplier } from "./receiving/inbox-applier.js";
+import { RenameCheck } from "./receiving/rename-check.js";
 import { Participant } from "./sagas/participant.js";
 import { NonParticipant, Unanswered } from "./sagas/unanswered.js";
 import { HalfMessages } from "./sending/halves.js";
@@ -110,7 +111,9 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
     for (const subscription of subscriptions) await this.#consumerOf(subscription).verifyDatabase();
     if (this.settings.failFast) {
       await this.#declare(subscriptions);
-      for (const subscription of subscriptions) await this.#consumerOf(subscription).verifyBroker();
+      const consumers = subscriptions.map((subscription) => this.#consumerOf(subscription));
+      const mayReceive = await Promise.all(consumers.map((consumer) => consumer.verifyGroup()));
+      for (const [place, consumer] of consumers.entries()) if (mayReceive[place]) await consumer.verifyBroker();
     } else {
       this.#declared = this.#declareEventually(subscriptions);
       await within(START_WAIT_MS, this.#declared);
@@ -211,9 +214,22 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
   #consumerOf(subscription: Subscription<Tx>): Consumer<Tx> {
     const shared = { broker: this.#broker, gate: this.#gate, tracing: this.tracing, problems: this.problems };
     const consumer =
-      this.#consumers.get(subscription) ?? new Consumer(subscription, this.#applierOf(subscription), shared);
+      this.#consumers.get(subscription) ??
+      new Consumer(subscription, this.#applierOf(subscription), shared, this.#renameCheckOf(subscription));
     this.#consumers.set(subscription, consumer);
     return consumer;
+  }
+
+  #renameCheckOf(subscription: Subscription<Tx>): RenameCheck | undefined {
+    if (!this.#transactional || !subscription.hasDefaultGroup) return undefined;
+    return new RenameCheck(subscription, {
+      broker: this.#broker,
+      database: this.#transactional.database,
+      problems: this.problems,
+      refuseRenamed: this.settings.refuseRenamed,
+      ownGroups: () =>
+        [...this.#consumers.keys()].filter(({ topic }) => topic === subscription.topic).map(({ group }) => group),
+    });
   }
 
   #applierOf(subscription: Subscription<Tx>): Applier<Tx> {

@@ -91,7 +91,8 @@ export class Tally<Tx = unknown> {
    * Creates the declared topics, and starts to answer checks and to run handlers. After a failure, it can be repeated.
    *
    * @throws TallyError if the database or the broker is unreachable, or a table, a topic or a consumer's grant is
-   * missing. With `failFast: false`, only the database can fail the start, and not by being read-only.
+   * missing, or `refuseRenamed` has found a rename. With `failFast: false`, only the database can fail the start, and
+   * not by being read-only.
    */
   async start(): Promise<void> {
     check(!this.closing, CLOSED);

@@ -46,6 +46,12 @@ export interface TallyOptions<Tx> {
    * The default is true.
    */
   failFast?: boolean;
+  /**
+   * Whether a handler is refused if its default group is new to a topic that another group has applied in this database,
+   * as after a change of `service`. Otherwise the client logs an error, and applies the messages again. The default is
+   * false.
+   */
+  refuseRenamed?: boolean;
   /** Whether messages get spans and carry their context. It needs `@opentelemetry/api`. The default is false. */
   tracing?: boolean;
   /**
@@ -150,7 +156,7 @@ export type Handler<Tx, Payload = unknown> = (message: Message<Payload>, tx: Tx)
 
 /** The settings of a handler. */
 export interface HandleOptions {
-  /** The consumer group. The default is the service. */
+  /** The consumer group. The default is the service. Naming it switches off the check for a renamed service. */
   group?: string;
   /** How many messages are handled at once. The default is 4. */
   concurrency?: number;
@@ -187,7 +193,7 @@ export interface Health {
 export interface HealthReport extends Health {
   /** False only if a restart helps, and so never for an outage. */
   live: boolean;
-  /** Whether there are no problems other than blocked messages. It equals `healthy`. */
+  /** Whether there are no problems other than blocked messages and the notice of a rename. It equals `healthy`. */
   ready: boolean;
   /** Undefined if no handler runs. A call that was abandoned at its time limit does not count. */
   oldestHandler: RunningHandler | undefined;

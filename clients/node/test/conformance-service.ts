@@ -13,6 +13,8 @@ export interface Start {
   pool_size: number;
   lease_ms: number;
   check_after_ms: number;
+  group?: string;
+  refuse_renamed?: boolean;
   other_topic?: string;
   saga_topics?: string[];
   key_runs?: boolean;
@@ -69,6 +71,7 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     timeoutMs: settings.timeout_ms,
     circuitBreaker: settings.circuit_breaker,
     failFast: settings.fail_fast,
+    refuseRenamed: settings.refuse_renamed,
     mode: settings.mode,
     tracing: settings.tracing,
     databaseKeepalive: settings.database_keepalive,
@@ -76,6 +79,7 @@ export async function createService(settings: Start, handler: Handler<unknown>):
     logger: { warn: (text) => log("warning", text), error: (text) => log("error", text) },
   };
   const options = {
+    group: settings.group,
     concurrency: settings.workers,
     leaseMs: settings.lease_ms,
     timeoutMs: settings.handler_timeout_ms,

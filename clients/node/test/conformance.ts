@@ -58,7 +58,7 @@ async function runSteps({ stack, tally }: Service, id: string, tx: unknown, sign
   return undefined;
 }
 
-async function start(settings: Start): Promise<Service> {
+async function start(settings: Start): Promise<Service | undefined> {
   const service: Service = await createService(settings, async (message, tx) => {
     const id = `h${++handlerCount}`;
     emit("handling", {
@@ -74,7 +74,14 @@ async function start(settings: Start): Promise<Service> {
     const result = await runSteps(service, id, tx, signal);
     message.saga?.setResult(result);
   });
-  await service.start();
+  try {
+    await service.start();
+  } catch (error) {
+    await service.tally.close();
+    await service.stack.close();
+    emit("start_failed", { error: String(error) });
+    return undefined;
+  }
   emit("started");
   return service;
 }

@@ -8,7 +8,7 @@ SLOW_SUITES = ["blocks"]
 
 
 def suites_for(server) -> list[str]:
-    common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production"]
+    common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production", "renames"]
     return [*common, "lifecycle", "nestjs", "nodes"] if isinstance(server, Postgres) else common
 
 

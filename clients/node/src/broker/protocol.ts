@@ -13,7 +13,7 @@ export type { TransactionCheck__Output as Check } from "../generated/tallymq/v1/
 type Methods = Pick<BrokerDefinition, "GetLayout" | "Send" | "Prepare" | "Commit" | "Rollback" | "Checks"> &
   Pick<BrokerDefinition, "Receive" | "Ack" | "Nack" | "Release" | "Extend"> &
   Pick<BrokerDefinition, "PrepareBatch" | "CommitBatch" | "RollbackBatch"> &
-  Pick<AdminDefinition, "ListTopics" | "GetTopic" | "CreateTopic">;
+  Pick<AdminDefinition, "ListTopics" | "GetTopic" | "CreateTopic" | "GetGroup">;
 export type Method = keyof Methods;
 export type Request<M extends Method> = Parameters<Methods[M]["requestSerialize"]>[0];
 export type Reply<M extends Method> = ReturnType<Methods[M]["responseDeserialize"]>;

@@ -92,7 +92,8 @@ export class Problems {
 
   /** The problems that leave the client ready, because all its other work goes on. */
   get notices(): string[] {
-    return this.#notices.flatMap((current) => current() ?? []);
+    // A start that has failed and is repeated adds its notices again.
+    return [...new Set(this.#notices.flatMap((current) => current() ?? []))];
   }
 
   /** @param current - returns the text while the problem lasts */

@@ -16,7 +16,7 @@ export type Subscription<Tx> = ReturnType<typeof subscriptionOf<Tx>>;
 export function settingsOf<Tx>(options: TallyOptions<Tx>) {
   const { service, database, nodes = ["127.0.0.1:7070"], tls = false, token, mode = "half", topics = [] } = options;
   const { poolSize, timeoutMs = 15_000, checkAfterMs = 6_000, logger = console } = options;
-  const { tokenFile, circuitBreaker = false, failFast = true, tracing = false } = options;
+  const { tokenFile, circuitBreaker = false, failFast = true, refuseRenamed = false, tracing = false } = options;
   const { databaseKeepalive = true, databaseTcpTimeoutMs: tcpTimeoutMs } = options;
   check(
     typeof database?.query === "function" && typeof database.transaction === "function" && !("connect" in database),
@@ -48,6 +48,7 @@ export function settingsOf<Tx>(options: TallyOptions<Tx>) {
     checkAfterMs: checkRange("checkAfterMs", checkAfterMs, 1_000, 24 * HOUR_MS),
     circuitBreaker: checkBoolean("circuitBreaker", circuitBreaker),
     failFast: checkBoolean("failFast", failFast),
+    refuseRenamed: checkBoolean("refuseRenamed", refuseRenamed),
     tracing: checkBoolean("tracing", tracing),
     databaseKeepalive: checkBoolean("databaseKeepalive", databaseKeepalive),
     databaseTcpTimeoutMs:
@@ -78,6 +79,7 @@ export function subscriptionOf<Tx>(
     format: formatOf(topic, topics),
     handler,
     group: checkName("`group`", group),
+    hasDefaultGroup: options.group === undefined,
     concurrency: checkRange("concurrency", concurrency, 1, 512),
     leaseMs: checkRange("leaseMs", leaseMs, 1_000, 12 * HOUR_MS),
     timeoutMs: timeoutMs === undefined ? undefined : checkRange("timeoutMs", timeoutMs, 1, 24 * HOUR_MS),

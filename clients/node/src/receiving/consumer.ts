@@ -14,6 +14,7 @@ import { Backlog } from "./backlog.js";
 import { FailureLog } from "./failure-log.js";
 import type { Gate } from "./gate.js";
 import { Leases } from "./leases.js";
+import type { RenameCheck } from "./rename-check.js";
 import { ABANDONED_CALLS_MAX, Worker } from "./worker.js";
 
 const RECEIVE_WAIT_MS = 5_000;
@@ -55,6 +56,7 @@ export class Consumer<Tx> {
     private readonly subscription: Subscription<Tx>,
     private readonly applier: Applier<Tx>,
     private readonly shared: Shared,
+    private readonly renameCheck: RenameCheck | undefined,
   ) {
     const { group, topic, concurrency, leaseMs, timeoutMs, keyRuns } = subscription;
     const { broker, problems } = shared;
@@ -83,6 +85,11 @@ export class Consumer<Tx> {
 
   verifyDatabase(): Promise<void> {
     return this.applier.verify();
+  }
+
+  /** Fails if `refuseRenamed` refuses the consumer. Returns false if it must not receive yet. */
+  async verifyGroup(): Promise<boolean> {
+    return this.renameCheck?.passesAtOnce(this.#stopping.signal) ?? true;
   }
 
   /** Makes a first call, so that the start learns of a missing topic or grant. */
@@ -126,6 +133,7 @@ export class Consumer<Tx> {
     const activity = `Receiving ${this.#name}`;
     const stopping = this.#stopping.signal;
     const room = () => Math.min(this.#backlog.room(this.#leases.returningCount), this.#leases.room);
+    if (this.renameCheck && !(await this.renameCheck.passes(stopping))) return;
     while (!stopping.aborted) {
       try {
         const count = room();

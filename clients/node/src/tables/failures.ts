@@ -14,6 +14,7 @@ export const isConflict = matcher(/^(40001|40P01|1020|1213|P2034)$/);
 export const isLockTimeout = matcher(/^(55P03|1205)$/);
 /** The limit of a lock's wait, or a stricter limit of the whole statement. */
 export const isWaitOver = matcher(/^(55P03|57014|1205|1969|3572)$/);
+export const isStatementTimeout = matcher(/^(57014|1969|3024)$/);
 export const isDuplicateKey = matcher(/^(23505|1062)$/);
 export const isConstraintViolation = matcher(/^(23...|P200[234])$/);
 /** An earlier error has aborted PostgreSQL's transaction, which is still open. */
