@@ -38,14 +38,18 @@ export interface Engine<Tx> {
   readonly consumers: readonly Pick<Consumer<Tx>, "running">[];
   /** The problems that only a restart can end. */
   readonly blockages: readonly string[];
+  /** Whether no half message of this client may still wait for its decision. */
+  readonly isFlushed: boolean;
   /** Fails for a missing table, topic or grant. No handler runs yet. It is repeated if handlers start later. */
   verify(subscriptions: readonly Subscription<Tx>[]): Promise<void>;
   subscribe(subscription: Subscription<Tx>): void;
   send(message: Outgoing, signal?: AbortSignal): Promise<string>;
   /** Drains the handlers. Publishing goes on. */
   stopHandlers(timeoutMs: number): Promise<void>;
-  /** Waits a moment for the decisions of the half messages so far. */
-  flush(): Promise<void>;
+  /** Returns whether the broker has, in time, the decisions of all transactions that have ended by now. */
+  flush(timeoutMs: number): Promise<boolean>;
+  /** Waits a moment for the decisions of the half messages so far, also of open transactions, and deletes markers. */
+  drain(): Promise<void>;
   close(timeoutMs: number): Promise<void>;
 }
 
@@ -107,6 +111,10 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
     return sources.flatMap((source) => source?.blockage ?? []);
   }
 
+  get isFlushed(): boolean {
+    return this.#transactional?.halves.areAllDecided ?? true;
+  }
+
   async verify(subscriptions: readonly Subscription<Tx>[]): Promise<void> {
     for (const subscription of subscriptions) await this.#consumerOf(subscription).verifyDatabase();
     if (this.settings.failFast) {
@@ -139,8 +147,12 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
     await within(LAST_CALLS_MS, Promise.all(consumers.map((consumer) => consumer.flush())));
   }
 
-  async flush(): Promise<void> {
-    if (this.#transactional) await within(LAST_CALLS_MS, this.#transactional.halves.flush());
+  async flush(timeoutMs: number): Promise<boolean> {
+    return this.#transactional?.halves.flush(timeoutMs, this.#stopped.signal) ?? true;
+  }
+
+  async drain(): Promise<void> {
+    if (this.#transactional) await within(LAST_CALLS_MS, this.#transactional.halves.drain());
   }
 
   async close(timeoutMs: number): Promise<void> {
@@ -149,7 +161,7 @@ export class BrokerEngine<Tx> implements Engine<Tx> {
     await Promise.all(consumers.map((consumer) => consumer.stop(timeoutMs)));
     const lastDeadline = Math.max(deadline, now() + LAST_CALLS_MS);
     const flushes = consumers.map((consumer) => consumer.flush());
-    await within(lastDeadline - now(), Promise.all([this.#transactional?.halves.flush(), ...flushes]));
+    await within(lastDeadline - now(), Promise.all([this.#transactional?.halves.drain(), ...flushes]));
     this.#stopped.abort();
     this.#broker.close();
     // The application may close its pool next.

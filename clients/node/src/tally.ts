@@ -68,6 +68,8 @@ export class Tally<Tx = unknown> {
   private handlerState: keyof typeof HANDLER_PROBLEMS = "on";
   private starting: Promise<void> | undefined;
   private closing: Promise<void> | undefined;
+  /** Whether the shutdown has left a half message to a check. */
+  private hasLeftUndecided = false;
 
   /**
    * Checks the settings, and connects to nothing yet.
@@ -162,6 +164,23 @@ export class Tally<Tx = unknown> {
   }
 
   /**
+   * Waits until the broker has the decisions of all transactions that ended before this call. Await it before the
+   * platform freezes or ends the process. It waits for no open transaction, and does not throw for an outage.
+   *
+   * @param timeoutMs - how long it waits at most
+   * @returns false if a message may have to wait for a check. Its transaction has still committed, so do not repeat it.
+   * After `close`, it returns whether the shutdown has decided everything.
+   * @example
+   * await db.transaction((tx) => tally.publish(tx, orders, order));
+   * if (!(await tally.flush())) console.warn("The order is stored, but its message may be late.");
+   */
+  async flush(timeoutMs = 5_000): Promise<boolean> {
+    checkRange("timeoutMs", timeoutMs, 0, 2 ** 30);
+    const { engine } = this;
+    return engine ? untraced(() => engine.flush(timeoutMs)) : !this.hasLeftUndecided;
+  }
+
+  /**
    * Runs the handler for each message of a topic, in a transaction that also holds the message's inbox row.
    *
    * Call this before `start`, which then fails for a missing topic or grant. Later, only the log and `health` tell.
@@ -243,8 +262,8 @@ export class Tally<Tx = unknown> {
    *
    * @internal
    */
-  async flush(): Promise<void> {
-    await untraced(() => this.engine?.flush());
+  async drain(): Promise<void> {
+    await untraced(() => this.engine?.drain());
   }
 
   /**
@@ -303,6 +322,7 @@ export class Tally<Tx = unknown> {
   private async shutDown(timeoutMs: number): Promise<void> {
     if (this.engine) await this.engine.close(timeoutMs);
     else await within(timeoutMs, Promise.allSettled([this.starting]));
+    this.hasLeftUndecided = this.engine?.isFlushed === false;
     this.engine = undefined;
   }
 

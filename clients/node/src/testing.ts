@@ -27,6 +27,7 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
   readonly publisher: Publisher<Tx> | undefined;
   readonly consumers = [];
   readonly blockages = [];
+  readonly isFlushed = true;
   readonly #subscriptions: Subscription<Tx>[] = [];
   #recorded: Recorded[] = [];
 
@@ -63,7 +64,11 @@ export class TestEngine<Tx> implements Engine<Tx>, Testing {
 
   async stopHandlers(): Promise<void> {}
 
-  async flush(): Promise<void> {}
+  async flush(): Promise<boolean> {
+    return true;
+  }
+
+  async drain(): Promise<void> {}
 
   async close(): Promise<void> {}
 

@@ -1,9 +1,7 @@
 // What does not depend on the driver or ORM, and is not part of the conformance suite.
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
-import { once } from "node:events";
-import { type AddressInfo, connect, createServer, type Socket } from "node:net";
-import { type TestContext, test } from "node:test";
+import { test } from "node:test";
 import {
   type Adapter,
   Decline,
@@ -15,34 +13,12 @@ import {
   type TallyOptions,
   type Topic,
 } from "tallymq";
+import { proxy } from "./proxy.js";
 import { open } from "./stacks.js";
 import { Starter } from "./starter.js";
 import { DATABASE_URL, IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
 
 const NOWHERE = "127.0.0.1:1";
-
-/** Forwards connections to the first node while it is up. */
-async function proxy(t: TestContext) {
-  const sockets = new Set<Socket>();
-  let isUp = true;
-  const server = createServer((client) => {
-    if (!isUp) return void client.destroy();
-    const node = connect(Number(NODES[0]?.split(":")[1]), "127.0.0.1");
-    for (const socket of [client, node]) sockets.add(socket.on("error", () => {}));
-    client.pipe(node).pipe(client);
-  }).unref();
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  const setUp = (up: boolean) => {
-    isUp = up;
-    if (!up) for (const socket of sockets) socket.destroy();
-  };
-  // A stray connection, as `Node.close` describes it, would keep this process alive through the proxy's sockets.
-  t.after(() => {
-    setUp(false);
-    server.close();
-  });
-  return { address: `127.0.0.1:${(server.address() as AddressInfo).port}`, setUp };
-}
 
 test("a wrong setting is named", async (t) => {
   const { tally, stack, topic, name } = await Service.create(t);

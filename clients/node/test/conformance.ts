@@ -26,7 +26,9 @@ type Request = { id: string; traceparent?: string } & (
   | { command: "begin" | "read" }
   | ({ command: "send"; topic: string; key: string } & Content)
 );
-type Command = Start | Step | Request | { command: "cancel"; id: string } | { command: "stop" } | { command: "health" };
+type Flush = { command: "flush"; id: string; timeout_ms: number };
+type Command =
+  Start | Step | Request | Flush | { command: "cancel"; id: string } | { command: "stop" } | { command: "health" };
 
 const transactions = new Map<string, PassThrough>();
 const cancellers = new Map<string, AbortController>();
@@ -131,6 +133,10 @@ function reportHealth({ tally }: Service): void {
   emit("health", { live, ready, problems, oldest_handler: oldest });
 }
 
+async function flush({ tally }: Service, { id, timeout_ms }: Flush): Promise<void> {
+  emit("flushed", { id, finished: await tally.flush(timeout_ms) });
+}
+
 async function stop({ stack, close, isStopLimited }: Service): Promise<void> {
   await close();
   const closing = stack.close();
@@ -148,6 +154,7 @@ async function main(): Promise<void> {
     else if (!service) throw new Error("No service has been started.");
     else if (command.command === "stop") void stop(service);
     else if (command.command === "health") reportHealth(service);
+    else if (command.command === "flush") void flush(service, command);
     else if (isRequest(command)) void serve(service, command);
     else if (command.command === "cancel") cancellers.get(command.id)?.abort();
     else transactions.get(command.id)?.write(command);

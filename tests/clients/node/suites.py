@@ -8,7 +8,8 @@ SLOW_SUITES = ["blocks"]
 
 
 def suites_for(server) -> list[str]:
-    common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production", "renames"]
+    common = ["adapters", "batches", "blocks", "claims", "client", "managed", "mistakes", "production"]
+    common += ["flushes", "renames"]
     return [*common, "lifecycle", "nestjs", "nodes"] if isinstance(server, Postgres) else common
 
 

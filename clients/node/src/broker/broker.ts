@@ -25,7 +25,7 @@ import { type TokenSettings, Tokens } from "./tokens.js";
 /** Longer than the 5 s after which a node without a leader answers by itself. */
 const ATTEMPT_MS = 6_000;
 const BACKOFF_MS_MAX = 500;
-const HEARTBEAT_MS = 3_000;
+export const HEARTBEAT_MS = 3_000;
 /** So an idle stream of checks has a probe at every second heartbeat. */
 const PROBE_AFTER_MS = 4_000;
 /** A node lists topics only once it has caught up with the leader of the metadata. */

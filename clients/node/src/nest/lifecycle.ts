@@ -27,7 +27,7 @@ export class ClientLifecycle {
       onApplicationBootstrap: () => this.#releaseHandlers(),
       onModuleDestroy: () => this.onModuleDestroy(),
       // The last request has ended, and the pool's module may stop before TallyModule.
-      onApplicationShutdown: () => this.tally.flush?.(),
+      onApplicationShutdown: () => this.tally.drain?.(),
     };
     await loader.load(() => ({ module: class TallyHandlers {}, providers: [{ provide: HOOKS, useValue: hooks }] }));
   }

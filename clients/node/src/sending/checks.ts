@@ -1,11 +1,12 @@
-import type { Broker } from "../broker/broker.js";
+import { type Broker, HEARTBEAT_MS } from "../broker/broker.js";
 import type { Check } from "../broker/protocol.js";
 import type { Problems } from "../common/problems.js";
-import { backoffMs, Condition, sleep } from "../common/time.js";
+import { backoffMs, Condition, now, sleep } from "../common/time.js";
 import type { TallyError } from "../errors.js";
 import { chunksOf } from "../tables/sql.js";
 import type { Decisions } from "./decisions.js";
 import type { Decide, Half, Resolver } from "./resolver.js";
+import type { Unconfirmed } from "./unconfirmed.js";
 
 const RECEIVING = "Receiving checks";
 const ANSWERING = "Answering transaction checks";
@@ -27,6 +28,7 @@ export class Checks {
     private readonly broker: Broker,
     private readonly resolver: Resolver,
     private readonly decisions: Decisions,
+    private readonly unconfirmed: Unconfirmed,
     private readonly problems: Problems,
   ) {}
 
@@ -36,10 +38,14 @@ export class Checks {
     let pauseMsMax: number;
     do {
       pauseMsMax = BACKOFF_MS_MAX;
+      let receivedAt = now();
       try {
         await this.broker.streamChecks(service, (check) => {
           failures = 0;
           this.problems.clear(RECEIVING);
+          // A longer gap than a heartbeat's was an outage or a freeze.
+          this.unconfirmed.noteChecksReceived(Math.min(now() - receivedAt, HEARTBEAT_MS));
+          receivedAt = now();
           this.#add(check);
         });
       } catch (error) {

@@ -6,12 +6,15 @@ import type { Transactions } from "../tables/database.js";
 import { deleteRows } from "../tables/markers.js";
 import { chunksOf } from "../tables/sql.js";
 import type { Half } from "./resolver.js";
+import type { Unconfirmed } from "./unconfirmed.js";
 
 const ACTIVITY = "Deleting markers";
 const CALLS_MAX = 128;
 /** Further markers are left to pruning. */
 const CONFIRMED_MAX = 50_000;
 const DELETE_EVERY_MS = 1_000;
+/** More than a failed decision takes in memory, so that a flush repeats 2,048 at most. */
+const DECISION_BYTES = 4 << 10;
 
 /** Sends decisions to the broker, and deletes each marker once its commit is confirmed. A check repeats a lost one. */
 export class Decisions {
@@ -22,14 +25,18 @@ export class Decisions {
   constructor(
     private readonly broker: Broker,
     private readonly database: Transactions,
+    private readonly unconfirmed: Unconfirmed,
     private readonly problems: Problems,
   ) {}
 
   /** Returns once the call has begun. */
   async send(half: Half, hasCommitted: boolean): Promise<void> {
-    while (this.#calls >= CALLS_MAX) await this.#changed.until(() => this.#calls < CALLS_MAX);
-    this.#calls++;
-    void this.#call(half, hasCommitted);
+    await this.#admitCall();
+    const delivery = this.#call(half, hasCommitted, false);
+    const isOwn = half.transactionKey !== undefined;
+    if (!isOwn) return;
+    const repeat = () => this.#admitCall().then(() => this.#call(half, hasCommitted, true));
+    this.unconfirmed.track(delivery, repeat, DECISION_BYTES);
   }
 
   async deleteMarkersUntil(stopped: AbortSignal): Promise<void> {
@@ -37,27 +44,43 @@ export class Decisions {
   }
 
   /** Waits for the calls, and deletes their markers. */
-  async flush(): Promise<void> {
+  async drain(): Promise<void> {
     await this.#changed.until(() => this.#calls === 0);
     await this.#deleteMarkers();
   }
 
-  async #call({ id, handle }: Half, hasCommitted: boolean): Promise<void> {
+  async #admitCall(): Promise<void> {
+    while (this.#calls >= CALLS_MAX) await this.#changed.until(() => this.#calls < CALLS_MAX);
+    this.#calls++;
+  }
+
+  /** Returns false if it has failed, and is worth repeating. */
+  async #call({ id, handle, transactionKey }: Half, hasCommitted: boolean, isRepeat: boolean): Promise<boolean> {
     try {
       await this.broker.call(hasCommitted ? "Commit" : "Rollback", { transactionId: handle });
       if (hasCommitted && this.#confirmed.size < CONFIRMED_MAX) this.#confirmed.add(id);
+      return true;
     } catch (error) {
-      const { code } = error as TallyError;
+      const { code, retryable } = error as TallyError;
+      // Another client has sent the commit, and then deleted the marker.
+      if (code === "ALREADY_COMMITTED") return true;
+      // The broker forgets only what is decided, here by a check long ago.
+      if (code === "HANDLE_EXPIRED" && isRepeat) return true;
       if (code === "ALREADY_ROLLED_BACK") {
         const text = "The database has committed a message that the broker has rolled back.";
         this.problems.log("error", `${text} See \`tallymq transaction show ${id}\`.`);
-      } else if (code !== "ALREADY_COMMITTED") {
-        // ALREADY_COMMITTED means that another client has sent the commit, and then deleted the marker.
-        this.problems.logRarely("warn", "A decision was not stored, and is left to a check", describe(error));
+        if (transactionKey !== undefined) this.unconfirmed.noteLost();
+        return true;
       }
+      this.problems.logRarely("warn", "A decision was not stored, and is left to a check", describe(error));
+      if (retryable || !isRepeat) return false;
+      // The broker may refuse it for ever, and every later flush would fail.
+      this.unconfirmed.noteLost();
+      return true;
+    } finally {
+      this.#calls--;
+      this.#changed.notify();
     }
-    this.#calls--;
-    this.#changed.notify();
   }
 
   async #deleteMarkers(): Promise<void> {

@@ -4,7 +4,7 @@ import type { PrepareRequest, Reply } from "../broker/protocol.js";
 import type { Problems } from "../common/problems.js";
 import type { Settings } from "../common/settings.js";
 import { sizeOf } from "../common/sizes.js";
-import { abortable } from "../common/time.js";
+import { abortable, now, within } from "../common/time.js";
 import { TallyError } from "../errors.js";
 import type { Anchor, Derived } from "../tables/anchor.js";
 import type { Transactions } from "../tables/database.js";
@@ -13,6 +13,7 @@ import { Checks } from "./checks.js";
 import { Decisions } from "./decisions.js";
 import type { Home } from "./home.js";
 import { Resolver } from "./resolver.js";
+import { Unconfirmed } from "./unconfirmed.js";
 import { Watcher } from "./watcher.js";
 
 const UNDECIDED_MAX = 100_000;
@@ -27,6 +28,8 @@ export class HalfMessages {
   readonly #decisions: Decisions;
   readonly #watcher: Watcher;
   readonly #checks: Checks;
+  readonly #unconfirmed: Unconfirmed;
+  readonly #writes = new Set<Promise<void>>();
   readonly #abandoned = new Set<Promise<unknown>>();
   #abandonedBytes = 0;
   #hasPrepared = false;
@@ -39,9 +42,15 @@ export class HalfMessages {
     private readonly problems: Problems,
   ) {
     const resolver = new Resolver(settings.service, database, home, problems);
-    this.#decisions = new Decisions(broker, database, problems);
+    this.#unconfirmed = new Unconfirmed(settings.checkAfterMs);
+    this.#decisions = new Decisions(broker, database, this.#unconfirmed, problems);
     this.#watcher = new Watcher(resolver, this.#decisions, problems);
-    this.#checks = new Checks(broker, resolver, this.#decisions, problems);
+    this.#checks = new Checks(broker, resolver, this.#decisions, this.#unconfirmed, problems);
+  }
+
+  /** Whether the broker has confirmed a decision for each half message of this process. */
+  get areAllDecided(): boolean {
+    return this.#writes.size === 0 && this.#watcher.size === 0 && this.#unconfirmed.isEmpty;
   }
 
   /** Runs the background loops. They never throw. */
@@ -60,6 +69,31 @@ export class HalfMessages {
 
   /** Stores half messages as one transaction of the broker, and inserts its marker. */
   async write(anchor: Anchor, messages: Derived[], signal?: AbortSignal): Promise<void> {
+    const write = this.#write(anchor, messages, signal);
+    this.#writes.add(write);
+    try {
+      await write;
+    } finally {
+      this.#writes.delete(write);
+    }
+  }
+
+  /** Returns whether the broker has, in time, the decisions of all transactions that have ended by now. */
+  async flush(timeoutMs: number, stopped: AbortSignal): Promise<boolean> {
+    const deadline = now() + timeoutMs;
+    // A rollback may have overtaken a publish, whose half message the watcher does not have yet.
+    if (this.#writes.size > 0 && !(await within(timeoutMs, Promise.allSettled(this.#writes)))) return false;
+    if (!(await this.#watcher.decideEnded(deadline - now(), stopped))) return false;
+    return (await within(deadline - now(), this.#unconfirmed.confirm())) ?? false;
+  }
+
+  /** Waits for the open transactions too, and deletes the markers. */
+  async drain(): Promise<void> {
+    await Promise.all([this.#watcher.untilEmpty(), ...this.#abandoned]);
+    await this.#decisions.drain();
+  }
+
+  async #write(anchor: Anchor, messages: Derived[], signal?: AbortSignal): Promise<void> {
     if (this.#watcher.size >= UNDECIDED_MAX) {
       throw new TallyError(`${UNDECIDED_MAX} messages wait for their transactions already.`, { retryable: true });
     }
@@ -74,12 +108,6 @@ export class HalfMessages {
       // Even an INSERT that has failed here may have succeeded there, so the database decides in any case.
       this.#watcher.watch({ id, handle: transactionId, database, preparedMs, transactionKey: anchor.transactionKey });
     }
-  }
-
-  /** Waits until each half message of this process is decided. */
-  async flush(): Promise<void> {
-    await Promise.all([this.#watcher.untilEmpty(), ...this.#abandoned]);
-    await this.#decisions.flush();
   }
 
   async #prepare(messages: Derived[], database: string, signal?: AbortSignal) {
@@ -105,17 +133,32 @@ export class HalfMessages {
 
   /** Rolls back a message that gets no marker, and would hold up its key. A repeat of the request finds its handle. */
   #abandon(request: PrepareRequest, call: Promise<Reply<"Prepare">>, bytes: number): void {
-    if (this.#abandonedBytes + bytes > ABANDONED_BYTES_MAX) return;
+    if (this.#abandonedBytes + bytes > ABANDONED_BYTES_MAX) {
+      this.#unconfirmed.noteLost();
+      return;
+    }
     this.#abandonedBytes += bytes;
-    const rollback = call
-      .catch(() => this.broker.call("Prepare", request))
-      .then(({ transactionId }) => this.broker.call("Rollback", { transactionId }))
-      .catch(() => {}) // A check rolls it back.
-      .finally(() => {
-        this.#abandonedBytes -= bytes;
-        this.#abandoned.delete(rollback);
-      });
+    const prepareAgain = () => this.broker.call("Prepare", request);
+    const rollback = this.#rollBack(call.catch(prepareAgain)).finally(() => {
+      this.#abandonedBytes -= bytes;
+      this.#abandoned.delete(rollback);
+    });
     this.#abandoned.add(rollback);
+    this.#unconfirmed.track(rollback, () => this.#rollBack(prepareAgain()), bytes);
+  }
+
+  /** Returns false if it is worth repeating. After any failure, a check rolls the message back. */
+  async #rollBack(prepared: Promise<Reply<"Prepare">>): Promise<boolean> {
+    try {
+      const { transactionId } = await prepared;
+      await this.broker.call("Rollback", { transactionId });
+    } catch (error) {
+      const { code, retryable } = error as TallyError;
+      if (retryable) return false;
+      // A refusal of the repeat, as for a revoked grant, says nothing about the first attempt.
+      if (code !== "ALREADY_ROLLED_BACK" && code !== "HANDLE_EXPIRED") this.#unconfirmed.noteLost();
+    }
+    return true;
   }
 }
 

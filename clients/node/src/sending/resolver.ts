@@ -45,16 +45,22 @@ export class Resolver {
     return halves.filter((half) => !marked.has(half.id));
   }
 
-  /** Decides those half messages whose transactions have ended, by fencing the ones without a marker. */
-  async fenceEnded(halves: readonly Half[], decide: Decide): Promise<void> {
+  /**
+   * Decides those half messages whose transactions have ended, by fencing the ones without a marker. Returns the ones
+   * whose transactions are known to be open.
+   */
+  async fenceEnded(halves: readonly Half[], decide: Decide): Promise<Set<Half>> {
     const ended = halves.length > 0 ? await this.#withoutOpen(halves) : [];
-    if (ended.length === 0 || (await this.#fence(ended, decide)) || ended.length === 1) return;
+    const open = new Set(halves);
+    for (const half of ended) open.delete(half);
+    if (ended.length === 0 || (await this.#fence(ended, decide)) || ended.length === 1) return open;
     // One locked id makes all ids of a statement wait. The order is random, so that it does not stop the same others.
     let locked = 0;
     while (ended.length > 0 && locked < LOCKED_MAX) {
       const one = ended.splice(Math.floor(Math.random() * ended.length), 1);
       if (!(await this.#fence(one, decide))) locked++;
     }
+    return open;
   }
 
   /** Leaves out what is known to be open, for which a fence would wait with a connection. Safety needs only the fence. */

@@ -19,6 +19,10 @@ interface Watched {
   readonly half: Half;
   readonly since: number;
   dueAt: number;
+  /** When a flush has last asked whether its transaction has ended. */
+  askedAt?: number;
+  /** The start of the last look that has found its transaction open. */
+  openAt?: number;
 }
 
 /**
@@ -52,6 +56,29 @@ export class Watcher {
     return this.#changed.until(() => this.size === 0);
   }
 
+  /**
+   * Looks at once, and returns whether each half message so far has been decided or found open in time. The loop does
+   * the looking, because an ORM could join the caller's transaction.
+   */
+  async decideEnded(timeoutMs: number, stopped: AbortSignal): Promise<boolean> {
+    const askedAt = now();
+    const pending = [...this.#watched.values()];
+    for (const each of pending) {
+      each.askedAt = askedAt;
+      each.dueAt = askedAt;
+      this.#nextDueAt = Math.min(this.#nextDueAt, askedAt);
+    }
+    this.#changed.notify();
+    const isAnswered = ({ half, openAt = -Infinity }: Watched) => !this.#watched.has(half.id) || openAt > askedAt;
+    const areAllAnswered = () => {
+      // This runs after each decision, so it drops what it has seen.
+      while (pending.length > 0 && isAnswered(pending.at(-1) as Watched)) pending.pop();
+      return pending.length === 0;
+    };
+    await this.#changed.until(() => areAllAnswered() || stopped.aborted, timeoutMs);
+    return areAllAnswered();
+  }
+
   async runUntil(stopped: AbortSignal): Promise<void> {
     stopped.addEventListener("abort", () => this.#changed.notify());
     let failures = 0;
@@ -82,13 +109,20 @@ export class Watcher {
     for (const chunk of chunksOf(due)) {
       const halves = chunk.map(({ half }) => half);
       await this.resolver.commitMarked(halves, this.#decide);
-      const old = chunk.filter(({ half, since }) => this.#watched.has(half.id) && began - since >= YOUNG_MS);
-      await this.resolver.fenceEnded(
-        old.map(({ half }) => half),
+      const undecided = chunk.filter(({ half }) => this.#watched.has(half.id));
+      const examined = undecided.filter(({ since, askedAt }) => askedAt !== undefined || began - since >= YOUNG_MS);
+      const open = await this.resolver.fenceEnded(
+        examined.map(({ half }) => half),
         this.#decide,
       );
+      for (const each of examined) if (open.has(each.half)) each.openAt = began;
+      this.#changed.notify();
     }
-    for (const each of due) each.dueAt = began + Math.min(began - each.since, LOOK_PAUSE_MS_MAX);
+    for (const each of due) {
+      // A flush that has begun during this look needs another.
+      const isAskedAgain = each.askedAt !== undefined && each.askedAt >= began;
+      if (!isAskedAgain) each.dueAt = began + Math.min(began - each.since, LOOK_PAUSE_MS_MAX);
+    }
     this.#nextDueAt = [...this.#watched.values()].reduce((first, { dueAt }) => Math.min(first, dueAt), Infinity);
     return due.length;
   }
