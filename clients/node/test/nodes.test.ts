@@ -6,6 +6,7 @@ import http2 from "node:http2";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { noDatabase } from "tallymq";
+import { proxy } from "./proxy.js";
 import { NODES, Service } from "./support.js";
 
 /** One address of a name. */
@@ -82,4 +83,15 @@ test("a connection that has used up its stream ids is replaced", async (t) => {
   const ids = new Set<string>();
   for (let number = 0; number < 5; number++) ids.add(await tally.send(topic, "a", { key: "k" }));
   assert.equal(ids.size, 5);
+});
+
+test("a publish that meets a node's GOAWAY for a frozen process is repeated, and stored once", async (t) => {
+  const link = await proxy(t);
+  const service = await Service.start(t, "driver", { nodes: [link.address] });
+  // The frame's header, the highest stream id, and ENHANCE_YOUR_CALM.
+  const goaway = Buffer.from(["000008070000000000", "7fffffff", "0000000b"].join(""), "hex");
+  link.replaceReply("thawed", (client) => client.end(goaway));
+  await service.transaction((tx) => service.publish(tx, "thawed"));
+  assert.deepEqual(await service.received(), ["thawed"]);
+  await service.tally.close();
 });

@@ -12,8 +12,8 @@ import type { Node } from "./node.js";
 import { Nodes } from "./nodes.js";
 import {
   type Check,
-  CONNECTION_FAILURES,
   errorInfoOf,
+  isConnectionFailure,
   type Method,
   methods,
   type Reply,
@@ -231,7 +231,7 @@ export class Broker {
   #failed(node: Node, cause: ServiceError, isRetry = false): Failure {
     const [trailer] = cause.metadata?.get("grpc-status-details-bin") ?? [];
     const info = Buffer.isBuffer(trailer) ? errorInfoOf(trailer) : undefined;
-    const mayBeTheNode = CONNECTION_FAILURES.includes(cause.code);
+    const mayBeTheNode = isConnectionFailure(cause);
     const expiry = !info && node.hasFailed ? this.#certificateExpiry(node, cause) : undefined;
     if (mayBeTheNode) this.#nodes.leave(node, !info && cause.code === status.DEADLINE_EXCEEDED);
     if (expiry) return { error: expiry, kind: "refused", retryAfterMs: 0 };

@@ -1,4 +1,4 @@
-import { status } from "@grpc/grpc-js";
+import { type ServiceError, status } from "@grpc/grpc-js";
 import { fromJSON, type MessageTypeDefinition } from "@grpc/proto-loader";
 import { descriptor } from "../generated/descriptor.js";
 import type { AdminDefinition } from "../generated/tallymq/v1/Admin.js";
@@ -18,8 +18,7 @@ export type Method = keyof Methods;
 export type Request<M extends Method> = Parameters<Methods[M]["requestSerialize"]>[0];
 export type Reply<M extends Method> = ReturnType<Methods[M]["responseDeserialize"]>;
 
-/** The codes with which the node, or the way to it, may be at fault. */
-export const CONNECTION_FAILURES = [
+const CONNECTION_FAILURES = [
   status.UNAVAILABLE,
   status.DEADLINE_EXCEEDED,
   status.CANCELLED,
@@ -35,6 +34,14 @@ const definitions = fromJSON(descriptor as Parameters<typeof fromJSON>[0], {
 });
 
 export const methods = { ...definitions["tallymq.v1.Broker"], ...definitions["tallymq.v1.Admin"] } as Methods;
+
+/** Returns whether the node, or the way to it, may be at fault. */
+export function isConnectionFailure({ code, details }: ServiceError): boolean {
+  // A node ends the connection of a frozen process with ENHANCE_YOUR_CALM. Only this text tells grpc-js's report of
+  // that from a quota or an oversized message.
+  if (code === status.RESOURCE_EXHAUSTED) return details.startsWith("Bandwidth exhausted");
+  return CONNECTION_FAILURES.includes(code);
+}
 
 /** Returns the broker's details in the trailer `grpc-status-details-bin`, or undefined if it has none. */
 export function errorInfoOf(trailer: Buffer): ErrorInfo__Output | undefined {

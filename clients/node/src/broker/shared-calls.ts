@@ -4,7 +4,7 @@ import { now } from "../common/time.js";
 import { Gatherer } from "./gatherer.js";
 import type { Node } from "./node.js";
 import type { Nodes } from "./nodes.js";
-import { CONNECTION_FAILURES, type Method, type PrepareRequest, type Reply } from "./protocol.js";
+import { isConnectionFailure, type Method, type PrepareRequest, type Reply } from "./protocol.js";
 
 /** The broker gives a larger message a frame of its own. */
 const SHARED_BYTES_MAX = 16 << 10;
@@ -99,7 +99,7 @@ export class SharedCalls {
   }
 
   async #outcomeOf(attempt: Attempt, batch: Outcome, place: number): Promise<Outcome> {
-    if (batch.cause && CONNECTION_FAILURES.includes(batch.cause.code)) return batch;
+    if (batch.cause && isConnectionFailure(batch.cause)) return batch;
     const result = resultsOf(batch)[place];
     if (result?.reply) return { node: batch.node, reply: result.reply };
     const hadNoEffect = isUnsupported(batch) || result?.error?.definite;
