@@ -22,7 +22,8 @@ PUBLIC_VALUES = (
 )
 # Sixteen callers want 1,600 of lilei's 1,000.
 CALLERS = """
-const results = await Promise.allSettled(Array.from({ length: 16 }, () => pay("lilei", "hanmeimei", 100)));
+const event = { from: "lilei", to: "hanmeimei", amount: 100 };
+const results = await Promise.allSettled(Array.from({ length: 16 }, () => handler(event)));
 await pay("nobody", "hanmeimei", 100).then(() => process.exit(1), () => {});
 await pay("hanmeimei", "lilei", -100).then(() => process.exit(1), () => {});
 while ((await db.select().from(account).where(gte(account.balance, 2000))).length === 0);
@@ -90,7 +91,7 @@ def project(tmp_path_factory):
     settings = block_with("tokenFile") + block_with("logger:")
     in_test_mode = PINO + bank.replace("new Tally({", f'new Tally({{ mode: "test", {settings}') + participant
     sources = {
-        "bank.mts": bank + CALLERS,
+        "bank.mts": bank + block_with("tally.flush()") + CALLERS,
         "testing.mts": f'import assert from "node:assert";\n{in_test_mode}{testing}await db.$client.end();\n',
         "participant.mts": bank + participant,
         "required.cts": COMMONJS,
