@@ -4,6 +4,7 @@ import { type TestContext, test } from "node:test";
 import { NestFactory } from "@nestjs/core";
 import { type Adapter, type Statement, Tally, type TallyOptions } from "tallymq";
 import { TallyModule } from "tallymq/nestjs";
+import { proxy } from "./proxy.js";
 import { STACKS } from "./stacks.js";
 import { IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
 
@@ -103,6 +104,24 @@ test("a handler waits for a locked inbox, and is then refused", async (t) => {
     if (!IS_POSTGRES) await service.sql("UNLOCK TABLES", tx);
   });
   await waitFor("the refusal", () => REFUSAL.test(tally.health().problems.join()));
+});
+
+test("a handler waits until the broker says that its group is new, and searches only once", async (t) => {
+  const link = await proxy(t);
+  const service = await renamed(t, { refuseRenamed: true, nodes: [link.address] });
+  const { tally, topic } = service;
+  let searches = 0;
+  interceptSearches(service, (statement, run) => {
+    searches++;
+    return run(statement);
+  });
+  await tally.start();
+  link.setUp(false);
+  tally.handle(topic, () => {});
+  await waitFor("the wait", () => /waits until the broker says.*"old"/.test(tally.health().problems.join()));
+  link.setUp(true);
+  await waitFor("the refusal", () => REFUSAL.test(tally.health().problems.join()));
+  assert.equal(searches, 1);
 });
 
 test("a search that always fails lets the handler run, after a warning", async (t) => {
