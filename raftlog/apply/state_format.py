@@ -21,7 +21,8 @@ in every later format without change, so no data is migrated.
 - 16: the turn of new messages (version 18). An older version would lease other messages than the other replicas.
 - 17: groups that have left a topic (version 19). An older version would keep their cursors, and lose their epochs.
 
-A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 12.
+A backup carries the format of the stores that it was taken from. A restore or recovery keeps it, or raises it to 9 or
+12; see `txn.epochs.begin`.
 """
 
 from __future__ import annotations

@@ -14,12 +14,14 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from tallymq.raftlog.apply.state_format import JUMPS_FORMAT
+from tallymq.raftlog.offline.epoch import new_epoch
 from tallymq.raftlog.offline.survivor import Remains, ShardRemains, open_remains
 from tallymq.raftlog.settings import HostSettings, Member, SettingsRefused
 from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.observability import logs
 from tallymq.service.server.node import host_settings
 from tallymq.service.server.program import FAILURE, OK, complain, say
+from tallymq.txn.epochs.begin import needs_jump
 
 CONNECT_S_MAX = 2.0
 NAMES_SHOWN_MAX = 20
@@ -93,7 +95,8 @@ def _report(remains: Remains, settings: ServerSettings) -> Iterator[str]:
         yield "If another surviving node has a replica, add its data directory with --merge."
     if remains.peers:
         yield f"Removed from the cluster and fenced: {', '.join(peer.node for peer in remains.peers)}."
-    if remains.state_format < JUMPS_FORMAT:
+    newest_ms = max(shard.last_ms for shard in remains.shards)
+    if remains.state_format < JUMPS_FORMAT and needs_jump(newest_ms, new_epoch(newest_ms)):
         yield "Versions before 0.4.0 cannot open the recovered data. To go back to one, recover with that version."
 
 

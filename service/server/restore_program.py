@@ -35,6 +35,7 @@ from tallymq.service.server.local_cluster import check_fixed_settings, nodes_of,
 from tallymq.service.server.node import host_settings
 from tallymq.service.server.preflight import check_settings
 from tallymq.service.server.program import FAILURE, OK, USAGE, complain, say
+from tallymq.txn.epochs.begin import needs_jump
 
 NODE_FILES = ("starts.json", "starts.json.draft", "node.json")
 """In the order of their deletion: without node.json, the others would count as unrelated files."""
@@ -74,7 +75,8 @@ def run(given: argparse.Namespace, settings: ServerSettings) -> int:
         return FAILURE
     for line in remarks:
         say(line)
-    if max(shard.state_format for shard in manifest.shards) < JUMPS_FORMAT:
+    lacks_jumps = max(shard.state_format for shard in manifest.shards) < JUMPS_FORMAT
+    if lacks_jumps and needs_jump(max(shard.time_ms for shard in manifest.shards), epoch):
         say("Versions before 0.4.0 cannot open the restored data. To go back to one, restore with that version.")
     say(f"Restored backup {manifest.id} of cluster {manifest.cluster} into {settings.data}, as epoch {epoch}.")
     if given.epoch is None and (others := [each.node for each in settings.members if each.node != settings.node]):

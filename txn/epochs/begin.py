@@ -17,11 +17,14 @@ from tallymq.txn.metadata.versioning import raise_version
 from tallymq.txn.model import jumps, keys
 from tallymq.txn.model.commands import DropMqttServer, RaiseVersion
 from tallymq.txn.model.state import CursorState
-from tallymq.txn.model.types import MACHINE_VERSION_14
+from tallymq.txn.model.types import MACHINE_VERSION_11, MACHINE_VERSION_14
 from tallymq.txn.mqtt.layout import SERVERS, Server, last_number
 from tallymq.txn.mqtt.sessions import drop_server
 from tallymq.txn.queries.cross_shard import recorded_version
 from tallymq.txn.queries.epoch import EpochState, epoch_of, inherited_total
+
+COUNTED_GAP_MS_MAX = 86_400_000
+"""Up to this age, data from before jumps keeps its version. The gap then counts, as an outage does on that version."""
 
 
 def begin(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None) -> Repairs:
@@ -57,12 +60,18 @@ def _end_mqtt_connections(shard: StoppedShard) -> None:
                 drop_server(draft, DropMqttServer(last_number(key), PAGE))
 
 
+def needs_jump(newest_ms: int, epoch: int) -> bool:
+    """Return whether data from before jumps is so old that it is raised to them, and so loses its way back."""
+    return epoch - newest_ms > COUNTED_GAP_MS_MAX
+
+
 def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, repairs: Repairs) -> None:
     """Store the epoch and the jump to it, in the metadata shard last: its record marks the whole run as complete."""
-    # Jumps need version 14. Newer ones than the data has are left to the running cluster, which may hold upgrades.
-    # Each node restores by itself, so a setting must not decide here: the replicas would differ.
-    version = max(MACHINE_VERSION_14, *(recorded_version(shard.view) for shard in shards))
+    # Epochs need version 11, and jumps 14. Newer ones than the data has are left to the running cluster, which may hold
+    # upgrades. Each node restores by itself, so a setting must not decide here: the replicas would differ.
     newest_ms = max(shard.last_ms for shard in shards)
+    needed = MACHINE_VERSION_14 if needs_jump(newest_ms, shards[0].epoch) else MACHINE_VERSION_11
+    version = max(needed, *(recorded_version(shard.view) for shard in shards))
     for shard in reversed(shards):
         with shard.edit() as draft:
             if shard is shards[0]:
@@ -73,6 +82,7 @@ def _record(shards: Sequence[StoppedShard], survivor: nodes.Survivor | None, rep
                 counts = draft.counts()
                 draft.put_counts(replace(counts, topic_id_next=max(counts.topic_id_next, shard.epoch)))
             raise_version(draft, RaiseVersion(version))
-            # A shard that starts empty has nothing to age, but only a jump lets it follow a corrected clock.
-            time_steps.jump_to_epoch(draft, shard.last_ms or newest_ms)
+            if version >= MACHINE_VERSION_14:
+                # A shard that starts empty has nothing to age, but only a jump lets it follow a corrected clock.
+                time_steps.jump_to_epoch(draft, shard.last_ms or newest_ms)
             draft.put(keys.EPOCH, EpochState(shard.epoch, draft.index))

@@ -276,7 +276,7 @@ def test_mqtt_connections_end_and_their_sessions_stay():
     assert shard.do(OpenMqttSession(connection=2, **device)).progress == b"kept"
 
 
-@pytest.mark.parametrize(("recorded", "expected"), [((8, 8), 14), ((17, 17), 17), ((16, 17), 17)])
+@pytest.mark.parametrize(("recorded", "expected"), [((8, 8), 11), ((17, 17), 17), ((16, 17), 17)])
 def test_an_epoch_begins_on_the_version_that_the_data_has(recorded, expected):
     shards = [Shard(), Shard()]
     for shard, version in zip(shards, recorded, strict=True):

@@ -14,6 +14,7 @@ from tallymq.txn.model.draft import reading
 from tallymq.txn.model.outcomes import RequestRepeated, Stored
 from tallymq.txn.model.types import STATE_MACHINE_VERSION, Batch, Identity, Request
 from tallymq.txn.queries import lookup
+from tallymq.txn.queries.cross_shard import recorded_version
 from tests.support.txn.commands import SURVIVOR, begin_epoch
 from tests.support.view import Shard
 
@@ -82,6 +83,14 @@ def test_retention_goes_on_from_the_end_of_the_surviving_data(version, survivor)
     begin_epoch(shard, survivor=survivor, epoch=shard.now_ms + GAP_MS)
     assert lookup.trim_until(shard.view, "t", 0, shard.now_ms + 6 * DAY_MS - 1, 10) == 0
     assert lookup.trim_until(shard.view, "t", 0, shard.now_ms + 6 * DAY_MS, 10) == 1
+
+
+@pytest.mark.parametrize(("gap_ms", "version"), [(DAY_MS, 13), (DAY_MS + 1, 14)])
+def test_recent_data_from_before_jumps_keeps_its_way_back(gap_ms, version):
+    shard = shard_of_version(13)
+    restore(shard, gap_ms)
+    assert recorded_version(shard.view) == version
+    assert bool(jumps.state_of(reading(shard.view)).jumps) == (version == 14)
 
 
 def test_a_request_id_keeps_the_rest_of_its_window(shard):
