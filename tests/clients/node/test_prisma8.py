@@ -53,7 +53,9 @@ def test_its_pool_survives_a_failover_and_a_connection_limit(tmp_path):
     assert_conforms(conformance_program(), tmp_path, scenarios=scenarios)
 
 
-@pytest.mark.parametrize("name", ["adapters", "batches", "blocks", "claims", "managed", "prisma8", "production"])
+@pytest.mark.parametrize(
+    "name", ["adapters", "batches", "blocks", "claims", "flushes", "managed", "prisma8", "production", "renames"]
+)
 def test_a_suite_passes(name, tmp_path):
     with Cluster.create(tmp_path, node_count=1) as cluster, Postgres() as server:
         cluster.start()
