@@ -203,18 +203,18 @@ long-faults: .venv/installed
 long-simulator:
 	@$(MAKE) --no-print-directory simulate MINUTES=$(SIMULATED_MINUTES) JUDGE=4 ARGS='--first 0 --seeds $(SIMULATED_SEEDS)'
 
-soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql newest packaging")
+soak: .venv/installed ## What CI only samples; takes hours (PARTS="tests python314 faults mutants fuzz simulator chaos product mysql newest packaging hosts")
 ifdef ARGS
 	@$(PYTEST) -m soak -rA $(ARGS)
 else
 	@export TEST_CPU_TIMES='$(CURDIR)/build/cpu-times-soak.txt'; : > "$$TEST_CPU_TIMES"; \
 	trap 'PYTHONPATH=. $(BIN)/python -m tests.support.cpu_times "$$TEST_CPU_TIMES"' EXIT; \
-	$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql newest packaging))
+	$(call run_parts,soak,$(or $(PARTS),tests python314 faults mutants fuzz simulator chaos product mysql newest packaging hosts))
 endif
 
 soak-tests: .venv/installed
 	@$(IN_MEMORY) $(PYTEST) -m 'soak and not alone and not needs_mysql and not needs_newest and not needs_packaging' \
-		--durations 12 $(IN_PARALLEL)
+		--ignore tests/hosts --durations 12 $(IN_PARALLEL)
 
 # The quick tests of the SDK, and the guard's slow ones.
 PYTEST314 := build/python314/bin/python $(RUN_PYTEST)
@@ -282,6 +282,17 @@ build/base-image/etc/pip.conf: tests/deployment/base_image.sh constraints.txt
 .PHONY: soak-packaging
 soak-packaging: .venv/installed build/kubernetes/bin/kube-apiserver build/base-image/etc/pip.conf
 	@$(PYTEST) -m needs_packaging tests/deployment
+
+build/packaging-tools/bin/helm:
+	@micromamba create -y -q -p '$(CURDIR)/build/packaging-tools' -c conda-forge kubernetes-helm docker-compose
+
+# Needs root, on Debian. In one process, so that one emulator runs at a time. build/hosts keeps the guests' disks.
+.PHONY: soak-hosts
+soak-hosts: .venv/installed build/base-image/etc/pip.conf build/kubernetes/bin/kube-apiserver build/packaging-tools/bin/helm
+soak-hosts: ## The unit, the image and the chart in an emulated Debian, as root (ARGS="-k name" selects)
+	@hash qemu-system-x86_64 qemu-img mmdebstrap mke2fs buildah 2>/dev/null \
+		|| .ci/apt-install qemu-system-x86 qemu-utils mmdebstrap e2fsprogs buildah
+	@$(PYTEST) --verbose --durations 12 tests/hosts $(ARGS)
 
 soak-fuzz:
 	@$(MAKE) --no-print-directory fuzz EXECUTIONS=$(or $(EXECUTIONS),20000)

@@ -73,6 +73,13 @@ def missing_packaging() -> str | None:
     return None if found else "needs `make soak PARTS=packaging`"
 
 
+def missing_qemu() -> str | None:
+    """Check for the emulator, the tools that build its guest, and a base image."""
+    programs = ("qemu-system-x86_64", "qemu-img", "mmdebstrap", "mke2fs", "buildah")
+    found = all(map(find_program, programs)) and (ROOT / "build/base-image/etc/pip.conf").exists()
+    return root_is_missing() if found else "needs `make soak PARTS=hosts`"
+
+
 def missing_fork() -> str | None:
     """Check for os.fork."""
     return None if hasattr(os, "fork") else "needs an operating system that forks"
@@ -113,6 +120,7 @@ NEEDS: Mapping[str, Callable[[], str | None]] = {
     "needs_actionlint": lambda: missing_program("actionlint"),
     "needs_helm": lambda: missing_program("helm"),
     "needs_packaging": missing_packaging,
+    "needs_qemu": missing_qemu,
     "needs_pgbouncer": lambda: missing_program("pgbouncer"),
     "needs_chromium": lambda: missing_program("chromium"),
     "needs_curl": lambda: missing_program("curl") or missing_program("jq"),
