@@ -1,9 +1,12 @@
 package integration
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"runtime/debug"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -149,6 +152,35 @@ func TestRenameCheckWaitsForBrokerAndThenForDatabase(t *testing.T) {
 		d.proxy.isDown.Store(false)
 		wantText(d.T, <-returned, renameError)
 	})
+}
+
+func TestRenameCheckWaitsForBrokersAnswerOnlyIfRenamesAreRefused(t *testing.T) {
+	for _, refuses := range []bool{false, true} {
+		t.Run(fmt.Sprint("refuses ", refuses), func(t *testing.T) {
+			d := newDatabase(newWorld(t), "sqlite")
+			var mayAsk atomic.Bool
+			token := func(context.Context) (string, error) { // Only the question about the group fails.
+				if !mayAsk.Load() && bytes.Contains(debug.Stack(), []byte("renameCheck")) {
+					return "", errExpected
+				}
+				return "", nil
+			}
+			s := d.withOldRows(tallymq.Config{RefuseRenamed: refuses, Token: token})
+			bodies := collect(s, tallymq.HandlerOptions{})
+			if !refuses {
+				d.start(s.run)
+				bodies.waitFor(t, 1)
+				equal(t, d.countLogs(renameError), 1)
+				return
+			}
+			returned := make(chan error, 1)
+			go func() { returned <- s.run(d.ctx) }()
+			d.waitForProblem(s, "waits for the broker to say whether it is new")
+			mayAsk.Store(true)
+			wantText(t, <-returned, renameError)
+			equal(t, bodies.all(), nil)
+		})
+	}
 }
 
 // withSlowInbox returns a store under the new name, for which the server ends each scan of the inbox.
