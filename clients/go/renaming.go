@@ -19,12 +19,8 @@ const (
 	groupAskTimeout = 2 * time.Second
 	// scanTimeout limits a scan of the inbox, which has no index by topic.
 	scanTimeout = 10 * time.Second
-	// slowScanPause spares the database when a scan that has timed out must be repeated.
-	slowScanPause = time.Minute
 	// scanFailuresMax is how often a scan may fail on a database that begins transactions. Its cause is then taken to last.
 	scanFailuresMax = 3
-
-	namingSkipsCheck = "; setting HandlerOptions.Group skips that check"
 )
 
 var errRenamed = errors.New("tallymq: Config.RefuseRenamed has refused a handler")
@@ -127,31 +123,19 @@ func (r *renameCheck) awaitFormerGroup(ctx context.Context, k *consumer) string 
 		if err == nil || ctx.Err() != nil {
 			return former
 		}
-		pause := backoff(retries+3, outagePauseMax)
 		var waits *outage
-		isSlow := errors.Is(err, context.DeadlineExceeded) || tables.IsStatementTimeout(err)
-		switch {
-		case errors.As(err, &waits):
-			k.noteWait("the database")
+		if errors.As(err, &waits) {
 			k.logRarely(slog.LevelWarn, "tallymq: a consumer waits for the database before its first message", err)
-		case isSlow && r.db.client.config.RefuseRenamed:
-			// The broker may not have answered before, and a group that has run needs no scan.
-			if state, _ := r.askBroker(ctx); state == groupStarted {
-				return ""
-			}
-			const awaited = "a slow scan of the inbox, which checks for a renamed service" + namingSkipsCheck
-			k.noteWait(awaited)
-			k.logRarely(slog.LevelWarn, "tallymq: a group waits for "+awaited, err)
-			pause = slowScanPause
-		default:
+		} else {
 			failures++
+			isSlow := errors.Is(err, context.DeadlineExceeded) || tables.IsStatementTimeout(err)
 			if isSlow || tables.IsForbidden(err) || failures == scanFailuresMax {
 				k.log.Warn("tallymq: a group starts without the check for a renamed service, because the inbox cannot be "+
-					"scanned"+namingSkipsCheck, "error", err)
+					"scanned; setting HandlerOptions.Group skips that check", "error", err)
 				return ""
 			}
 		}
-		if !sleep(ctx, pause) {
+		if !sleep(ctx, backoff(retries+3, outagePauseMax)) {
 			return ""
 		}
 	}

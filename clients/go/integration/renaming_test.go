@@ -18,9 +18,8 @@ import (
 )
 
 const (
-	renameError  = "would apply them again"
-	skipWarning  = "starts without the check for a renamed service"
-	slowScanWait = "waits for a slow scan of the inbox"
+	renameError = "would apply them again"
+	skipWarning = "starts without the check for a renamed service"
 )
 
 func (d *database) newName() string { return d.name + "-renamed" }
@@ -183,34 +182,17 @@ func TestRenameCheckWaitsForBrokersAnswerOnlyIfRenamesAreRefused(t *testing.T) {
 	}
 }
 
-// withSlowInbox returns a store under the new name, for which the server ends each scan of the inbox.
-func (d *database) withSlowInbox(config tallymq.Config) *store {
-	d.withOldRows(tallymq.Config{})
-	d.exec("CREATE FUNCTION slow(topic text) RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(60); RETURN topic; END'")
-	d.source += "&statement_timeout=2000"
-	config.Service = d.newName()
-	s := d.store(1, config)
-	d.exec("ALTER TABLE tallymq_inbox RENAME TO inbox_rows")
-	d.exec("CREATE VIEW tallymq_inbox AS SELECT consumer_group, slow(topic) AS topic FROM inbox_rows")
-	collect(s, tallymq.HandlerOptions{})
-	return s
-}
-
-func TestSlowScanDoesNotKeepConsumerFromStartingByDefault(t *testing.T) {
+func TestSlowScanDoesNotKeepConsumerFromStarting(t *testing.T) {
 	forDrivers(t, []string{"pgx"}, func(d *database) {
-		s := d.withSlowInbox(tallymq.Config{})
+		d.withOldRows(tallymq.Config{})
+		d.exec("CREATE FUNCTION slow(topic text) RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(60); RETURN topic; END'")
+		s := d.store(1, tallymq.Config{Service: d.newName(), RefuseRenamed: true})
+		d.exec("ALTER TABLE tallymq_inbox RENAME TO inbox_rows")
+		d.exec("CREATE VIEW tallymq_inbox AS SELECT consumer_group, slow(topic) AS topic FROM inbox_rows")
+		collect(s, tallymq.HandlerOptions{})
 		d.start(s.run)
 		d.waitForLog("messages wait") // The handler has its message, but the view takes no row.
 		equal(d.T, d.countLogs(skipWarning), 1)
-	})
-}
-
-func TestSlowScanIsNamedIfRenamesAreRefused(t *testing.T) {
-	forDrivers(t, []string{"pgx"}, func(d *database) {
-		s := d.withSlowInbox(tallymq.Config{RefuseRenamed: true})
-		d.start(s.run)
-		d.waitForProblem(s, slowScanWait)
-		equal(d.T, s.client.Health().Ready, false)
 	})
 }
 
