@@ -1,10 +1,13 @@
-"""Entry point of `tallymqd`. Explains a missing server dependency in one sentence instead of a traceback."""
+"""Entry point of `tallymqd`. Handles signals during the imports, and explains a missing server dependency."""
 
 from __future__ import annotations
 
 import gc
 import platform
+import signal
 import sys
+
+from tallymq._base.process_one import defer_sigterm
 
 
 def main() -> int:
@@ -12,6 +15,10 @@ def main() -> int:
     if platform.system() == "Windows":
         sys.stderr.write("tallymqd: the server does not run on Windows; run it in WSL 2 or a Linux container\n")
         return 1
+    # Before the imports, which take most of a start. A reload may follow `systemctl start` at once.
+    if "--check" not in sys.argv:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    defer_sigterm()
     try:
         # Imports make many objects and little garbage. Collecting meanwhile would take a tenth of the start.
         gc.disable()

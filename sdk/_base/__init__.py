@@ -5,7 +5,7 @@
   validate other arguments.
 - Blocking and async code: `flows` lets one generator serve both. `threads` runs blocking work, `mailbox` carries work
   to the event loop, and `tasks` and `callables` handle the application's functions.
-- The process: `forks`, `gevent`, `clock` and `backoff`.
+- The process: `forks`, `process_one`, `gevent`, `clock` and `backoff`.
 - Observability: `tracing` has the hooks and `spans` their implementation. `call_sites` warns once for a line of the
   application, `formats` writes values for people, and `metrics_server` serves /metrics and /health.
 - Dead letters: `dead_letters` pages through a redrive or a deletion, and `dead_letter_counts` sums them by group.

@@ -26,6 +26,7 @@ shown before a confirmation, and `progress`.
 
 from __future__ import annotations
 
+from tallymq._base.process_one import defer_sigterm, restore_sigterm
 from tallymq.cli.interruption import given_back, taken
 
 TYPE_CHECKING = False
@@ -39,9 +40,11 @@ __all__ = ["main"]
 def main(arguments: Sequence[str] | None = None) -> NoReturn:
     """Run the program and exit with its code. `arguments` default to the command line."""
     taken()
+    defer_sigterm()
     try:
         from tallymq.cli.program import main as run
 
         run(arguments)
     finally:
         given_back()
+        restore_sigterm()

@@ -11,6 +11,7 @@ import atexit
 import os
 import signal
 
+from tallymq._base.process_one import exit_on_sigterm, has_default_sigterm
 from tallymq.cli.exits import Exit
 
 TYPE_CHECKING = False
@@ -39,10 +40,12 @@ def ignored_at_the_end() -> None:
 
 def terminated_as_interrupted() -> Callable[[], object]:
     """Turn the first SIGTERM into `KeyboardInterrupt`, for a command that must clean up. Return the undo function."""
-    if signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+    if not has_default_sigterm():
         return lambda: None
+    exit_on_sigterm()
+    default = signal.getsignal(signal.SIGTERM)
     _set(_interrupt, signal.SIGTERM)
-    return lambda: _set(signal.SIG_DFL, signal.SIGTERM)
+    return lambda: _set(default, signal.SIGTERM)
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:

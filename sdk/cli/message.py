@@ -15,6 +15,7 @@ import click
 from click.core import ParameterSource
 
 from tallymq._base.compression import plain_body
+from tallymq._base.process_one import exit_on_sigterm
 from tallymq._trace.advice import trace_step
 from tallymq._transport.attempts import STORES_AGAIN
 from tallymq.admin._publishing import Publisher
@@ -213,6 +214,8 @@ def tail(run: Run, topic: str, lines: int, follow: bool, queue: int | None, sinc
     required(topic, writes=False)
     if since and click.get_current_context().get_parameter_source("lines") is not ParameterSource.DEFAULT:
         raise click.UsageError("Give --since or --lines, not both.")
+    if follow:
+        exit_on_sigterm()
     watched = Tail(run, topic, queue)
     if since:
         watched.show_since(since)

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tallymq._base.formats import duration_text, plain_text
+from tallymq._base.process_one import exit_on_sigterm
 from tallymq._base.records import check_name
 from tallymq._consume import dead_letter_log
 from tallymq.cli.command import Group, Run, parameters, pass_run
@@ -115,6 +116,7 @@ def run_(run: Run, /, urls: Sequence[str], group: str, on_rejected: str, listen_
     may be in TALLYMQ_DATABASE_URL instead, which keeps its password out of the process list. Or name its file in
     TALLYMQ_DATABASE_URL_FILE, which is read again for each new connection.
     """
+    exit_on_sigterm()
     from tallymq.relay.running import prepare, run_relay
 
     with _opened(urls, group, **table) as (database, source), listening(listen_http) as listener:

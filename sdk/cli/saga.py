@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from tallymq._base.formats import time_text
+from tallymq._base.process_one import exit_on_sigterm
 from tallymq.cli.command import Group, Run, pass_run
 from tallymq.cli.database_url import URL_VARIABLE, given_url, url_argument
 from tallymq.cli.exits import Exit
@@ -157,6 +158,8 @@ def forget_callback(run: Run, callback: str, urls: Sequence[str], name: str, gro
 @pass_run
 def metrics(run: Run, urls: Sequence[str], listen_http: str) -> None:
     """Count the unfinished sagas in Prometheus's format, for the alert on stuck ones."""
+    if listen_http:
+        exit_on_sigterm()
     from tallymq.sagas import store
     from tallymq.sagas.metrics import page, serve
 

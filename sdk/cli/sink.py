@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from tallymq._base.process_one import exit_on_sigterm
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.database_url import URL_VARIABLE, given_url, url_argument, url_reader
 from tallymq.cli.failure import usage_errors
@@ -101,6 +102,7 @@ def sink(
     In --sql, :amount and :customer.id are fields of the JSON body, and :note? is NULL if it is missing. There are also
     :@id, :@key, :@tag, :@topic, :@time, :@headers.NAME, :@body and :@bytes.
     """
+    exit_on_sigterm()
     from tallymq._db.urls import is_url
     from tallymq.proto.timestamps import zone_named
     from tallymq.relay.database import Database

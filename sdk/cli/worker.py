@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from tallymq._base.process_one import exit_on_sigterm
 from tallymq.cli.command import Command, Run, pass_run
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure
@@ -46,6 +47,7 @@ def worker(run: Run, target: str, topics: Sequence[str], groups: Sequence[str], 
     At the end, running handlers get its shutdown_timeout_s to finish. With --listen-http, a worker that starts during
     an outage waits for the broker instead of exiting.
     """
+    exit_on_sigterm()
     # The other commands start faster without the SDK.
     import asyncio
 

@@ -2,6 +2,8 @@
 # Starts the node of a StatefulSet's pod: as a bootstrap member, or by joining with a token.
 # With arguments, runs that command of tallymqd, such as `recover`, with the node's settings.
 set -eu
+# As process 1, the shell would ignore a stop that comes before it has become tallymqd.
+trap 'exit 143' TERM
 
 # A certificate in a Secret would be read-only. The node renews this one by itself.
 issue_certificate() {
