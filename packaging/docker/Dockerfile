@@ -8,6 +8,8 @@ RUN python3 -m venv /opt/tallymq \
     && /opt/tallymq/bin/pip install --no-cache-dir --constraint constraints.txt ".[${EXTRAS}]"
 
 FROM python:3.14-slim-bookworm
+# The base image has no bytecode, and the user below cannot write any. Each start would take three times the CPU.
+RUN python3 -c "import compileall, sysconfig; compileall.compile_dir(sysconfig.get_path('stdlib'), quiet=1)"
 RUN groupadd --gid 10001 tallymq \
     && useradd --no-log-init --uid 10001 --gid 10001 --home-dir /var/lib/tallymq --shell /usr/sbin/nologin tallymq \
     && install -d -o 10001 -g 10001 /var/lib/tallymq

@@ -11,4 +11,6 @@ extras=$(sed -n 's/^ARG EXTRAS=//p' packaging/docker/Dockerfile)
 PYTHONSAFEPATH='' "$root/python/bin/python" -m pip download -q -d "$root/wheels" -c constraints.txt ".[$extras]" setuptools
 rm -r "${root:?}/usr/local"
 mv "$root/python" "$root/usr/local"
+# The real base image has no bytecode either.
+find "$root/usr/local" -name __pycache__ -prune -exec rm -r {} +
 printf '[global]\nno-index = true\nfind-links = /wheels\n' >"$root/etc/pip.conf"

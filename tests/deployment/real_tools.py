@@ -47,6 +47,8 @@ def image(folder):
     config = json.loads(run(*buildah, "inspect", "--type", "image", "tallymq"))["Docker"]["config"]
     inside = (*buildah, "run", "--cap-drop", "ALL", run(*buildah, "from", "--pull-never", "tallymq"), "--")
     assert run(*inside, "id", "-u") == "10001"
+    assert not any((ROOT / "build/base-image/usr/local").rglob("*.pyc"))
+    run(*inside, "python3", "-c", "import asyncio, os; os.stat(asyncio.__spec__.cached)")
     start("node", *inside, *config["Entrypoint"], "--insecure")
     _, *health_check = config["Healthcheck"]["Test"]
     wait_for("the health check", lambda: attempt(*inside, *health_check).returncode == 0, TIMEOUT_S, RETRY_S)

@@ -91,6 +91,7 @@ def test_the_sdist_has_what_the_image_and_the_systemd_unit_need_and_no_tests(dis
     tops = {name.partition("/")[0] for name in names}
     assert set(re.findall(r"^!(.*)", (ROOT / ".dockerignore").read_text("utf-8"), re.MULTILINE)) <= tops
     assert {".dockerignore", "packaging/docker/Dockerfile", "packaging/systemd/tallymqd.service"} <= names
+    assert "packaging/docker/compose.yaml" in names
     assert "tests" not in tops
 
 
