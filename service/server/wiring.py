@@ -31,6 +31,7 @@ from tallymq.service.core.forwarding.directory import NodeDirectory
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.forwarding.rpc import Rpc, Served
 from tallymq.service.core.identity.authenticator import Authenticator
+from tallymq.service.core.overload.policy import Stage
 from tallymq.service.core.produce.sources import Sources
 from tallymq.service.core.queries import replica_queries, transaction_queries
 from tallymq.service.core.quotas.gauges import add_tenant_gauges
@@ -196,7 +197,7 @@ class Parts:
         dispatcher.add(MonitoringAdmin(cluster.node, settings.data, monitors.monitor.samples, monitors.monitor.flows))
         sources = ReportSources(
             gateways=self.gateways.statuses,
-            overload_stage=lambda: data.admission.policy.stage.value,
+            overload_stage=self._overload_stage,
             warnings=monitors.warnings,
             expiry_ms=reloader.expiry_ms,
             setups=Setups(cluster, settings, reloader),
@@ -208,6 +209,11 @@ class Parts:
         admin = Administration(dispatcher, cluster, settings, *shared)
         self.events.leadership.subscribe(admin.groups.filter_claims.leadership)
         return admin
+
+    def _overload_stage(self) -> int:
+        """The memory alarm sheds normal topics too. The health checks of earlier releases call that stage a problem."""
+        stage = Stage.SHED_NORMAL if self.memory.is_raised else self.data.admission.policy.stage
+        return stage.value
 
     def _serve(self, method: str) -> Served:
         return self.broker.dispatcher.serve(method)

@@ -74,7 +74,7 @@ nodes:
     annotations: {}
     # For listeners that `settings` turns on, such as {name: rocketmq-tls, port: 8081}.
     extraPorts: []
-  # No CPU limit: throttling delays heartbeats.
+  # No CPU limit: throttling delays heartbeats. A memory limit must be at least 512Mi.
   resources:
     requests: {cpu: 1, memory: 2Gi}
   # Never put two pods on one machine. Turn it off for a test cluster with fewer machines than pods.
