@@ -10,6 +10,7 @@ from importlib import import_module
 from importlib.metadata import version
 from pathlib import Path
 
+from tallymq._base.process_one import exit_on_sigterm
 from tallymq.proto.config_text import trimmed
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.service.bootstrap.calls import ClientFiles, JoinFailed
@@ -21,6 +22,7 @@ from tallymq.service.config.settings import ServerSettings, SettingsError
 from tallymq.service.config.values import BadValue, read_path
 from tallymq.service.server import gateway_program
 from tallymq.service.server.local_cluster import check_not_local_cluster
+from tallymq.service.server.ownership import owner_advice
 from tallymq.service.server.program import FAILURE, USAGE, Supervisor, complain, ignore_hangups
 
 DATA_DEFAULT = next(str(setting.default) for setting in SETTINGS if setting.key == "data")
@@ -74,6 +76,7 @@ def _serve(arguments: Sequence[str], supervisor: Supervisor | None) -> int:
         parser.error(f"unrecognized arguments: {' '.join(rest)}{hint}")
     if not given.check:
         ignore_hangups()
+        exit_on_sigterm()
     settings = _settings(given)
     if settings.gateway:
         return gateway_program.check(settings) if given.check else gateway_program.start(settings)
@@ -134,7 +137,8 @@ def _settings(given: argparse.Namespace) -> ServerSettings:
     except DirectoryUnusable as error:
         raise SettingsError(str(error)) from None
     except OSError as error:
-        raise SettingsError(f"data: cannot read {error.filename}: {error.strerror}") from None
+        advice = owner_advice(Path(error.filename)) if isinstance(error, PermissionError) and error.filename else ""
+        raise SettingsError(f"data: cannot read {error.filename}: {error.strerror}{advice}") from None
     return settings
 
 

@@ -1,4 +1,4 @@
-"""systemd accepts the example unit, and `tallymqd` accepts the unit's command line."""
+"""systemd accepts the example unit, and `tallymqd` accepts the unit's command lines."""
 
 import configparser
 import re
@@ -12,9 +12,19 @@ import pytest
 
 from tallymq.cli.cluster_init import NewCluster
 from tallymq.cli.machines import Machine
+from tests.compatibility.releases import export
 from tests.support.command_line import read_settings
+from tests.support.network import ISOLATED
+from tests.support.releases import LATEST_RELEASE
+from tests.support.service.program import ENVIRONMENT
 
 UNIT = Path(__file__).resolve().parents[1] / "packaging" / "systemd" / "tallymqd.service"
+LATE_ADDRESS = """
+listen = "10.77.0.1:7070"
+insecure = true
+ballast_bytes = 0
+free_bytes_min = 0
+"""
 
 
 def parsed() -> configparser.ConfigParser:
@@ -34,8 +44,8 @@ def test_the_node_starts_after_the_clock_is_set() -> None:
 
 @pytest.mark.needs_systemd
 def test_systemd_finds_nothing_wrong_with_the_unit(tmp_path: Path) -> None:
-    text, replaced = re.subn(r"^ExecStart=\S+", f"ExecStart={sys.executable}", UNIT.read_text(), flags=re.MULTILINE)
-    assert replaced == 1
+    text, replaced = re.subn("/usr/local/bin/tallymqd", sys.executable, UNIT.read_text())
+    assert replaced == 2
     unit = tmp_path / UNIT.name
     unit.write_text(text, encoding="utf-8")
     machines = [Machine(name, name, 7070, "") for name in "abc"]
@@ -57,16 +67,62 @@ def test_the_units_directory_applies_only_if_the_settings_name_none(tmp_path: Pa
     assert read_settings(arguments).data == tmp_path / expected
 
 
-@pytest.mark.long
-def test_the_units_command_starts_the_program_with_options_it_has(tmp_path: Path) -> None:
+def command_of(key: str, folder: Path) -> list[str]:
+    variables = {"CONFIG": folder / "node.toml", "STATE_DIRECTORY": folder / "state"}
+    _program, *arguments = shlex.split(Template(parsed()["Service"][key]).substitute(variables))
+    return [sys.executable, "-P", "-m", "tallymq.service.entry", *arguments]
+
+
+def run(*command: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, env=ENVIRONMENT | variables, capture_output=True, text=True, timeout=120)
+
+
+def test_the_unit_checks_the_command_that_it_starts() -> None:
     service = parsed()["Service"]
-    configuration = tmp_path / "node.toml"
-    configuration.write_text("nonsense = 1\n", encoding="utf-8")
-    command = service["ExecStart"].replace("${CONFIG}", str(configuration))
-    _program, *arguments = shlex.split(command.replace("${STATE_DIRECTORY}", str(tmp_path / "data")))
-    ran = subprocess.run(
-        [sys.executable, "-m", "tallymq.service", *arguments], capture_output=True, text=True, timeout=120, check=False
-    )
-    # The command got as far as reading the file. The unit must not restart on the resulting exit code.
-    assert "line 1: unknown key 'nonsense'" in ran.stderr
-    assert str(ran.returncode) == service["RestartPreventExitStatus"]
+    assert service["ExecStartPre"] == f"{service['ExecStart']} --check"
+
+
+def test_the_unit_restarts_after_every_failure_and_after_an_early_reload() -> None:
+    unit = parsed()
+    assert unit["Service"]["Restart"] == "on-failure"
+    assert "RestartPreventExitStatus" not in unit["Service"]
+    assert unit["Unit"]["StartLimitIntervalSec"] == "0"
+    assert unit["Service"]["RestartForceExitStatus"] == "SIGHUP"
+
+
+@pytest.mark.long
+def test_the_units_check_fails_for_a_misspelt_setting(tmp_path: Path) -> None:
+    (tmp_path / "node.toml").write_text("nonsense = 1\n", encoding="utf-8")
+    checked = run(*command_of("ExecStartPre", tmp_path))
+    assert checked.returncode == 2
+    assert "line 1: unknown key 'nonsense'" in checked.stderr
+
+
+@pytest.mark.soak
+@pytest.mark.needs_release
+def test_the_units_check_works_after_going_back_to_the_last_release(tmp_path: Path) -> None:
+    released = export(LATEST_RELEASE, tmp_path / "release")
+    (tmp_path / "node.toml").write_text("hold_upgrades = true\n", encoding="utf-8")
+    checked = run(*command_of("ExecStartPre", tmp_path), **released)
+    assert checked.returncode == 0, checked.stderr
+
+
+@pytest.mark.long
+@pytest.mark.needs_root
+def test_a_missing_address_passes_the_check_and_fails_each_start_until_it_comes(tmp_path: Path) -> None:
+    (tmp_path / "node.toml").write_text(LATE_ADDRESS, encoding="utf-8")
+    check = shlex.join(command_of("ExecStartPre", tmp_path))
+    start = shlex.join(command_of("ExecStart", tmp_path))
+    boot = f"""
+        ip link set lo up
+        {check} >/dev/null; echo "check $?"
+        {start}; echo "start $?"
+        ip address add 10.77.0.1/32 dev lo
+        head -n 1 <({start})
+    """
+    booted = run(*ISOLATED, "bash", "-c", boot)
+    checked, started, ready = booted.stdout.splitlines()
+    assert (checked, started) == ("check 0", "start 2")
+    assert "warning: listen is 10.77.0.1:7070, but this machine has no such address" in booted.stderr
+    assert "cannot listen on 10.77.0.1:7070: this machine has no such address" in booted.stderr
+    assert "is ready on 10.77.0.1:7070" in ready

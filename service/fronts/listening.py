@@ -6,11 +6,11 @@ import asyncio
 import errno
 import socket
 import ssl
+from collections.abc import Iterable
 from typing import Any
 
 from tallymq.proto.broker_logic.validation import PRINCIPAL_BYTES_MAX, check_text
 from tallymq.service.auth.revocation import validity_ms
-from tallymq.service.config.addresses import is_ip, listening_keys
 from tallymq.service.config.settings import Address, ServerSettings, SettingsError
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.identity.authenticator import Caller
@@ -43,15 +43,32 @@ async def refuse_unusable_address(listen: Address, key: str) -> None:
         raise listen_failure(key, listen, problem)
 
 
-def check_host_names(settings: ServerSettings) -> None:
-    """Raise SettingsError if a name to listen on does not resolve. A start finds that out by binding."""
-    for key in listening_keys(settings):
+def check_hosts(settings: ServerSettings, keys: Iterable[str]) -> list[str]:
+    """Check the hosts that these settings listen on, and return warnings. A start finds the same by binding.
+
+    An address that this machine lacks is only a warning, because at boot it may come later. Raises SettingsError if a
+    name does not resolve.
+    """
+    warnings = []
+    for key in keys:
         address = settings.value(key)
         try:
-            if not is_ip(address.host):
-                socket.getaddrinfo(address.host, address.port)
+            found = socket.getaddrinfo(address.host, 0, type=socket.SOCK_DGRAM)
         except (OSError, UnicodeError) as error:
             raise SettingsError(f"{key} is {address}, and the host name does not resolve: {error}") from None
+        if not any(_is_local(family, place) for family, _, _, _, place in found):
+            warnings.append(f"{key} is {address}, but this machine has no such address: a start fails until it has")
+    return warnings
+
+
+def _is_local(family: socket.AddressFamily, place: tuple[Any, ...]) -> bool:
+    """Return whether this machine has an address. The probe uses UDP, and so takes no port from a starting server."""
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.bind(place)
+    except OSError:
+        return False
+    return True
 
 
 def listen_failure(key: str, address: Address, error: Exception | None) -> StartFailedError | SettingsError:

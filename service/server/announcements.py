@@ -1,14 +1,18 @@
-"""The lines that a starting node prints: that it is ready, or what it is waiting for."""
+"""The lines that a starting node prints: its warnings, and that it is ready or what it is waiting for."""
 
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
 from collections.abc import Callable
+from pathlib import Path
 
 import structlog
 
-from tallymq.service.config.addresses import is_wildcard, reached_at
-from tallymq.service.config.settings import Address
+from tallymq.raftlog.apply import state_format
+from tallymq.service.config.addresses import is_wildcard, reached_at, wildcard_warnings
+from tallymq.service.config.settings import Address, ServerSettings
 from tallymq.service.config.values import parse_address
 from tallymq.service.core.tasks import wait_up_to
 from tallymq.service.server.fronts import api_line
@@ -20,6 +24,24 @@ POLL_S = 0.1
 """Polling interval until the node is ready; a follower is not notified of elections."""
 
 log = structlog.get_logger("tallymq.service")
+
+
+def start_warnings(settings: ServerSettings) -> list[str]:
+    """Return the warnings about the settings that a start logs."""
+    # A client that cannot reach a single node's advertised address keeps using the one that it was given.
+    needs_no_address = not settings.members and settings.advertise is None
+    return [*settings.warnings, *([] if needs_no_address else wildcard_warnings(settings))]
+
+
+def omit_first_format_rise(data: Path) -> None:
+    """If the data directory is new, do not log that it leaves its initial format: it has no version to go back to."""
+
+    def is_later_rise(record: logging.LogRecord) -> bool:
+        initial = (state_format.STATE_FORMAT, state_format.MORE_NODES_FORMAT)
+        return not (isinstance(record.args, tuple) and record.args and record.args[0] in initial)
+
+    if not os.path.exists(data / "node.json"):
+        state_format.LOG.addFilter(is_later_rise)
 
 
 async def greet(node: Node, say: Callable[[str], None]) -> None:

@@ -17,8 +17,9 @@ from tallymq.service.auth.certificates import (
 )
 from tallymq.service.bootstrap.calls import ClientFiles
 from tallymq.service.bootstrap.joining import check_client_files
+from tallymq.service.config.addresses import listening_keys
 from tallymq.service.config.settings import ServerSettings, SettingsError
-from tallymq.service.fronts.listening import StartFailedError, check_host_names
+from tallymq.service.fronts.listening import StartFailedError, check_hosts
 from tallymq.service.observability import logs
 from tallymq.service.server.fronts import api_line
 from tallymq.service.server.gateway import Gateway
@@ -47,8 +48,8 @@ def start(settings: ServerSettings) -> int:
 def check(settings: ServerSettings) -> int:
     """Do what `--check` does once the settings are read. Raises SettingsError."""
     logs.set_up("error")
-    check_host_names(settings)
-    for warning in (*settings.warnings, *_check_certificates(settings)):
+    of_hosts = check_hosts(settings, listening_keys(settings))
+    for warning in (*settings.warnings, *of_hosts, *_check_certificates(settings)):
         complain(f"warning: {warning}")
     upstream = ", ".join(map(str, settings.upstream))
     say(f"The settings are valid: gateway {settings.node} on {settings.listen}, for the cluster at {upstream}")

@@ -11,13 +11,14 @@ import structlog
 
 from tallymq.raftlog.errors import RaftLogError
 from tallymq.raftlog.settings import SettingsRefused
-from tallymq.service.config.addresses import wildcard_warnings
+from tallymq.service.config.addresses import listening_keys, wildcard_warnings
 from tallymq.service.config.settings import ServerSettings, SettingsError
-from tallymq.service.fronts.listening import StartFailedError, check_host_names, refuse_unusable_address
+from tallymq.service.fronts.listening import StartFailedError, check_hosts, refuse_unusable_address
 from tallymq.service.observability import logs
 from tallymq.service.observability.shard_events import ShardEvents
-from tallymq.service.server.announcements import greet
+from tallymq.service.server.announcements import greet, omit_first_format_rise, start_warnings
 from tallymq.service.server.node import Node, host_settings
+from tallymq.service.server.ownership import check_access
 from tallymq.service.server.preflight import certificate_warnings, check_before_joining, check_settings
 from tallymq.service.server.program import (
     FAILURE,
@@ -38,30 +39,39 @@ log = structlog.get_logger("tallymq.service")
 
 
 def start(settings: ServerSettings, supervisor: Supervisor | None) -> int:
-    """Run a node, or with `processes` a supervisor of several; return the exit code. Raises SettingsError."""
+    """Run a node, or with `processes` a supervisor of several; return the exit code.
+
+    Raises SettingsError, DirectoryRefused.
+    """
+    check_access(settings.data)
     # The host reports a damaged data directory itself, with the remedy.
     with suppress(RaftLogError):
         check_settings(settings)
     # A supervisor is no node. Its children label their own lines.
     origin = logs.Origin() if settings.processes > 1 else logs.Origin(node=settings.node)
     logs.set_up(settings.log_level, origin=origin)
-    for warning in (*settings.warnings, *wildcard_warnings(settings)):
+    for warning in start_warnings(settings):
         log.warning(warning)
+    omit_first_format_rise(settings.data)
     return supervise(settings) if settings.processes > 1 else run_loop(run(settings, supervisor, origin))
 
 
 def check(settings: ServerSettings, *, is_joining: bool) -> int:
     """Do what `--check` does once the settings are read. Raises SettingsError, RaftLogError."""
     logs.set_up("error")
+    keys = listening_keys(settings)
     if is_joining:
         # The cluster supplies the other settings.
         check_before_joining(settings)
     else:
+        check_access(settings.data)
         check_settings(settings)
-    check_host_names(settings)
+        if not host_settings(settings).is_linked:
+            keys = [key for key in keys if key != "listen_peers"]
+    of_hosts = check_hosts(settings, keys)
     # A node with a settings file has its certificates only once it has joined.
     of_certificates = [] if is_joining and settings.joins else certificate_warnings(settings)
-    for warning in (*settings.warnings, *wildcard_warnings(settings), *of_certificates):
+    for warning in (*settings.warnings, *wildcard_warnings(settings), *of_hosts, *of_certificates):
         complain(f"warning: {warning}")
     nodes = settings.node if settings.processes == 1 else f"{settings.processes} nodes"
     say(f"The settings are valid: {nodes} on {settings.listen}, data in {settings.data.absolute()}")

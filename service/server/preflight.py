@@ -18,6 +18,7 @@ from tallymq.service.core.identity.secrets import open_secrets
 from tallymq.service.core.identity.verifier import open_tokens
 from tallymq.service.server.local_cluster import check_fixed_settings, nodes_of
 from tallymq.service.server.node import host_settings
+from tallymq.service.server.ownership import owner_advice
 
 
 def check_settings(settings: ServerSettings) -> None:
@@ -79,4 +80,5 @@ def check_writable(data: Path) -> None:
     if not nearest.is_dir():
         raise SettingsError(f"data is {data}, but {nearest} is not a directory")
     if not os.access(nearest, os.W_OK | os.X_OK):
-        raise SettingsError(f"data is {data}, but this user cannot write to {nearest}")
+        advice = owner_advice(data) if nearest == data else ""
+        raise SettingsError(f"data is {data}, but this user cannot write to {nearest}{advice}")

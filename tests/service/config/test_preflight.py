@@ -121,3 +121,8 @@ async def test_an_address_that_cannot_be_listened_on_exits_2(key, capsys):
     assert "cannot listen on a..b:1: the host name does not resolve" in capsys.readouterr().err
     assert files_here() == before
     assert main(["--check", *(f"--set={name}={value}" for name, value in options.items())]) == 2
+
+
+def test_check_ignores_the_peer_address_of_a_node_that_does_not_listen_there():
+    alone = ["--insecure", "--set", "members=node-1=127.0.0.1:1/127.0.0.1:2", "--listen-peers", "a..b:1"]
+    assert main(["--check", *alone]) == 0

@@ -18,6 +18,7 @@ from google.protobuf.descriptor_pool import DescriptorPool
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
 
+from tallymq import Tally
 from tallymq.proto import admin_pb2, admin_pb2_grpc, messaging_pb2, messaging_pb2_grpc
 from tests.support.ports import free_ports
 from tests.support.service.program import ENVIRONMENT, Program, assert_one_sentence, program, refused
@@ -251,3 +252,24 @@ def test_logs_are_json_lines_without_bodies(tmp_path: Path) -> None:
     lines = [json.loads(line) for line in errors.splitlines() if line.startswith("{")]
     assert {"ready", "stopped"} <= {line["event"] for line in lines}
     assert "a-secret-body" not in errors
+
+
+def test_a_node_with_its_memory_alarm_raised_is_a_problem_in_health(tmp_path: Path) -> None:
+    with program(tmp_path, "--set", "memory_alarm_bytes=1MiB") as running, Tally(f"tally://{running.address}") as tally:
+        health = tally.admin.cluster_health()
+    (problem,) = [each for each in health.findings if each.check == "load"]
+    assert problem.severity == "problem"
+    assert "memory alarm" in problem.message
+    assert "more memory" in problem.action
+
+
+def test_a_new_node_on_all_interfaces_logs_nothing_about_its_format_or_its_address(tmp_path: Path) -> None:
+    with program(tmp_path, "--insecure", "--listen", "0.0.0.0:0") as running:
+        with Tally(f"tally://{running.address.replace('0.0.0.0', '127.0.0.1')}") as tally:
+            tally.admin.create_topic("orders")
+            tally.publish("orders", "first")
+        running.process.send_signal(signal.SIGTERM)
+        _, errors = running.process.communicate(timeout=SECONDS)
+    assert "stopped" in errors
+    assert "state format" not in errors
+    assert "advertise" not in errors
