@@ -27,7 +27,8 @@ class _Sigterm:
 
     def __call__(self, _number: int, _frame: FrameType | None) -> None:
         # A later handler may call its predecessor, as that of `Tally.run` does. The stop is then that handler's job.
-        if signal.getsignal(signal.SIGTERM) is self:
+        is_current = signal.getsignal(signal.SIGTERM) is self
+        if is_current:
             self.has_arrived = True
             self.exit_if_due()
 
