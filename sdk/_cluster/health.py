@@ -501,22 +501,16 @@ def _groups(cluster_view: Survey) -> Iterator[Finding]:
 
 
 def _load(cluster_view: Survey) -> Iterator[Finding]:
-    measures = ("slows backlog reads", "sheds bulk topics")
-    relief = "add nodes, or throttle a topic: `tallymq topic update NAME --max-rate N`."
+    measures = ("slows backlog reads", "sheds bulk topics", "sheds normal topics")
     for answer in cluster_view.responding:
-        node = answer.node
-        stage = answer.report.overload_stage
-        if stage > len(measures):
-            # A node reports both causes as the last stage.
-            message = f"{node} refuses new messages of normal topics: its memory alarm is raised, or it is overloaded."
-            action = (
-                "If its log says `memory alarm`, give it more memory, or raise `memory_alarm_bytes` if you have set "
-                f"it: docs/operations.md#memory. Otherwise {relief}"
-            )
-            yield Finding("load", PROBLEM, node, message, action)
-        elif stage:
-            message = f"{node} is overloaded: it {' and '.join(measures[:stage])}."
-            yield Finding("load", NOTICE, node, message, f"If it lasts, {relief}")
+        if answer.report.memory_alarm:
+            message = f"{answer.node} has raised its memory alarm: it refuses new messages, except for critical topics."
+            action = "Give it more memory, or raise `memory_alarm_bytes` if you have set it: docs/operations.md#memory."
+            yield Finding("load", PROBLEM, answer.node, message, action)
+        elif stage := answer.report.overload_stage:
+            message = f"{answer.node} is overloaded: it {' and '.join(measures[:stage])}."
+            action = "If it lasts, add nodes, or throttle a topic: `tallymq topic update NAME --max-rate N`."
+            yield Finding("load", PROBLEM if stage >= len(measures) else NOTICE, answer.node, message, action)
 
 
 def _access(cluster_view: Survey) -> Iterator[Finding]:

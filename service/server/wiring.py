@@ -198,6 +198,7 @@ class Parts:
         sources = ReportSources(
             gateways=self.gateways.statuses,
             overload_stage=self._overload_stage,
+            memory_alarm=lambda: self.memory.is_raised,
             warnings=monitors.warnings,
             expiry_ms=reloader.expiry_ms,
             setups=Setups(cluster, settings, reloader),

@@ -13095,7 +13095,7 @@ type NodeReport struct {
 	// The gateways that are linked to it, sorted by name. [0 to 1,000 elements]
 	Gateways []*GatewayStatus `protobuf:"bytes,17,rep,name=gateways,proto3" json:"gateways,omitempty"`
 	// What it gives up because of overload: 0 = nothing, 1 = it slows backlog reads, 2 = it also sheds bulk topics,
-	// 3 = it also sheds normal topics. [overload stage, 0 to 3]
+	// 3 = it also sheds normal topics, or has raised its memory alarm. [overload stage, 0 to 3]
 	OverloadStage uint32 `protobuf:"varint,18,opt,name=overload_stage,json=overloadStage,proto3" json:"overload_stage,omitempty"`
 	// Whether callers from other hosts may use it, or one of its gateways, without any credential.
 	OpenToAnyone bool `protobuf:"varint,19,opt,name=open_to_anyone,json=openToAnyone,proto3" json:"open_to_anyone,omitempty"`
@@ -13137,8 +13137,10 @@ type NodeReport struct {
 	UnreadTopics []*UnreadTopic `protobuf:"bytes,64,rep,name=unread_topics,json=unreadTopics,proto3" json:"unread_topics,omitempty"`
 	// Those that it or its gateways have seen in use, soonest expiry first. [0 to 100 elements]
 	ExpiringCredentials []*ExpiringCredential `protobuf:"bytes,65,rep,name=expiring_credentials,json=expiringCredentials,proto3" json:"expiring_credentials,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// Whether it is short of memory, and so rejects new messages except those of critical topics. Absent before 0.10.0.
+	MemoryAlarm   bool `protobuf:"varint,70,opt,name=memory_alarm,json=memoryAlarm,proto3" json:"memory_alarm,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeReport) Reset() {
@@ -13421,6 +13423,13 @@ func (x *NodeReport) GetExpiringCredentials() []*ExpiringCredential {
 		return x.ExpiringCredentials
 	}
 	return nil
+}
+
+func (x *NodeReport) GetMemoryAlarm() bool {
+	if x != nil {
+		return x.MemoryAlarm
+	}
+	return false
 }
 
 // A topic with unfinished messages of a group whose consumers all read other topics.
@@ -20709,7 +20718,7 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\fGetNodeReply\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12*\n" +
 	"\x04node\x18\x02 \x01(\v2\x16.tallymq.v1.NodeStatusR\x04node\x12.\n" +
-	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xc5\r\n" +
+	"\x06report\x18\x03 \x01(\v2\x16.tallymq.v1.NodeReportR\x06report\"\xe8\r\n" +
 	"\n" +
 	"NodeReport\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\tR\aversion\x12\x17\n" +
@@ -20753,7 +20762,8 @@ const file_tallymq_proto_admin_proto_rawDesc = "" +
 	"\aupgrade\x18> \x01(\v2\x19.tallymq.v1.UpgradeStatusR\aupgrade\x12I\n" +
 	"\x11stalled_consumers\x18? \x03(\v2\x1c.tallymq.v1.StalledConsumersR\x10stalledConsumers\x12<\n" +
 	"\runread_topics\x18@ \x03(\v2\x17.tallymq.v1.UnreadTopicR\funreadTopics\x12Q\n" +
-	"\x14expiring_credentials\x18A \x03(\v2\x1e.tallymq.v1.ExpiringCredentialR\x13expiringCredentialsB\x0e\n" +
+	"\x14expiring_credentials\x18A \x03(\v2\x1e.tallymq.v1.ExpiringCredentialR\x13expiringCredentials\x12!\n" +
+	"\fmemory_alarm\x18F \x01(\bR\vmemoryAlarmB\x0e\n" +
 	"\f_state_bytesB\x0f\n" +
 	"\r_disk_full_ms\"Z\n" +
 	"\vUnreadTopic\x12\x14\n" +

@@ -95,6 +95,7 @@ def node_report(report: NodeReport) -> pb.NodeReport:
         setup=None if report.setup is None else pb.NodeSetup(**asdict(report.setup)),
         removed=report.removed,
         overload_stage=report.overload_stage,
+        memory_alarm=report.memory_alarm,
         refuses_copies=report.rejects_new_replicas,
         group_lags=lag_messages(report.group_lags),
         gateways=[pb.GatewayStatus(**vars(gateway)) for gateway in report.gateways],

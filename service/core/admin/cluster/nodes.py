@@ -193,6 +193,7 @@ class NodeReport:
     largest_topics: Sequence[TopicSpace] = ()
     """Empty unless the disk is nearly full."""
     upgrade: UpgradeStatus | None = None
+    memory_alarm: bool = False
 
 
 @dataclass(frozen=True)
@@ -241,6 +242,7 @@ class ReportSources:
 
     gateways: Callable[[], list[GatewayStatus]]
     overload_stage: Callable[[], int]
+    memory_alarm: Callable[[], bool]
     warnings: Callable[[], Warnings]
     expiry_ms: Mapping[str, int]
     """When the certificates in use expire, by setting."""
@@ -381,6 +383,7 @@ class NodeAdmin:
             group_lags=[replace(lag, age_ms=max(0, lag.age_ms)) for lag in self._group_lags.shown],
             gateways=self._sources.gateways(),
             overload_stage=self._sources.overload_stage(),
+            memory_alarm=self._sources.memory_alarm(),
             cpu_ms=time.process_time_ns() // 1_000_000,
             is_open=admits_anyone and self._authorizer.policy.mode is not AuthMode.ENFORCING,
             warnings=replace(self._sources.warnings(), expiring_credentials=self._sources.expiring_credentials()),
