@@ -227,6 +227,7 @@ class NodeReport:
         log_bytes: The size of its log files.
         refusal: Why it rejects writes now, if it does.
         overload_stage: 0 without overload. At 1 it slows backlog reads, at 2 it sheds bulk topics, at 3 normal ones.
+            It is 3 during the memory alarm too.
         connected_nodes: The nodes that it is connected to.
         admits: Whether a new machine can join through it.
         certificates: The certificates that it presents.
