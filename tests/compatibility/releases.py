@@ -68,7 +68,8 @@ def export(commit: str, folder: Path) -> dict[str, str]:
     for package, source in sorted(project["tool"]["setuptools"]["package-dir"].items()):
         shutil.copytree(folder / source, folder.joinpath("site", *package.split(".")))
     _write_metadata(project["project"], folder / "site")
-    code = {"PYTHONPATH": str(folder / "site"), "PYTHONDONTWRITEBYTECODE": ""}
+    # Without a safe path, `python -m` finds the checkout's metadata first, and the release reports today's version.
+    code = {"PYTHONPATH": str(folder / "site"), "PYTHONSAFEPATH": "1", "PYTHONDONTWRITEBYTECODE": ""}
     imported = run_python(code, "-c", "import tallymq; print(tallymq.__file__)")
     assert Path(imported.strip()).is_relative_to(folder), f"Python imports {imported} instead of {commit}"
     return code
