@@ -41,9 +41,12 @@ class LeftBehind:
         """Look again, if that is due. Raises TimeoutError or a driver error."""
         if monotonic() < self._look_time:
             return
-        found = await self._database.run_in_time(self._look)
-        now = monotonic()
-        self._look_time = now + LOOK_S
+        try:
+            found = await self._database.run_in_time(self._look)
+        finally:
+            # Also after an error. A look that keeps failing must not fail each of its caller's rounds.
+            now = monotonic()
+            self._look_time = now + LOOK_S
         problems = tuple(self._describe(group) for group, work in found.items() if self._last.get(group) == work)
         if problems and (problems != self._problems or now >= self._log_time):
             self._log_time = now + REPEAT_S

@@ -1,6 +1,7 @@
 """With several producer groups in one database, a key keeps its order whichever group ships it."""
 
 import contextlib
+import sqlite3
 
 import pytest
 
@@ -119,6 +120,18 @@ def test_a_renamed_sender_names_the_rows_of_its_old_group_until_they_are_sent(me
             wait_for("the end of the problem", lambda: not renamed.health().problems)
             wait_for("an empty outbox", lambda: ask(path, ROWS) == [(0,)])
     assert [each.text() for each in memory_broker.messages("transfers")] == ["old", "new"]
+
+
+def test_a_look_at_other_groups_that_keeps_failing_holds_up_no_row(memory_broker, path) -> None:
+    def connect():
+        db = sqlite3.connect(path, timeout=FOR_EVER_S)
+        # As a statement timeout would.
+        db.set_trace_callback(lambda sql: "producer_group >" in sql and db.interrupt())
+        return db
+
+    with Tally(memory_broker.url, group="shop", checker=connect, mode="outbox") as tally:
+        spend(tally, path, "transfers", "paid")
+        wait_for("the message", lambda: memory_broker.messages("transfers"))
 
 
 async def test_the_work_of_another_group_changes_while_its_shipper_runs(database: Database, checker: Checker) -> None:
