@@ -267,6 +267,8 @@ def delete(run: Run, names: tuple[str, ...], yes: bool) -> None:
 
     Messages are kept for a group until it reads them or is deleted. A group with connected consumers cannot be deleted;
     a consumer that connects later creates a new group of that name. To give up one topic, use `tallymq group leave`.
+
+    A mirror that follows the group creates it again. So first let the group leave its topics at every site.
     """
     question = "Delete {}, its positions and its dead letters permanently?"
     delete_each(run, names, lambda name: run.writer.delete_group(required(name), missing_ok=False), question, yes=yes)

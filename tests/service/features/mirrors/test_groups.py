@@ -49,6 +49,9 @@ class Site:
     async def leave(self):
         assert (await self.admin.LeaveTopic(pb.LeaveTopicRequest(group="g", topic="t"), timeout=SECONDS)).was_member
 
+    async def delete_group(self):
+        await self.admin.DeleteGroup(pb.DeleteGroupRequest(name="g"), timeout=SECONDS)
+
     async def is_unstarted(self):
         (queue,) = (await self.admin.GetGroup(pb.GetGroupRequest(name="g"), timeout=SECONDS)).group.queues
         return queue.unstarted
@@ -111,6 +114,25 @@ async def test_a_group_stays_off_a_topic_that_it_has_left(sites, order):
     await exchange_positions(*sites)
     assert first.offset() is None
     assert second.offset() is None
+
+
+@pytest.mark.usefixtures("consumed")
+async def test_a_deleted_group_returns_while_it_has_a_position_at_the_other_site(sites):
+    paris, _ = sites
+    await paris.delete_group()
+    await until(lambda: paris.offset() == 1)
+
+
+@pytest.mark.usefixtures("consumed")
+async def test_a_group_stays_deleted_once_it_has_left_at_both_sites(sites):
+    for site in sites:
+        await site.leave()
+    await exchange_positions(*sites)
+    for site in sites:
+        await site.delete_group()
+        await exchange_positions(*sites)
+    for site in sites:
+        assert lookup.group(site.cluster.metadata.view, "g") is None
 
 
 @pytest.mark.usefixtures("consumed")
