@@ -151,6 +151,10 @@ class Adapter(ABC):
         """After `commit`, return whether the session had only joined an outer transaction, which is still open."""
         return False
 
+    def watch_outer(self, connection: Any) -> Callable[[], bool]:
+        """If `is_joined`, return a thread-safe function that tells whether the outer transaction is still open."""
+        return lambda: False
+
     def after_outer_rollback(self, connection: Any, action: Callable[[Adapter, Any], None]) -> None:
         """If `is_joined`, call `action` with a blocking adapter and connection after the outer rollback."""
         return

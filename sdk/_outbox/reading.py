@@ -141,10 +141,12 @@ def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator
     return bool((yield Statement(sql, [group, up_to, *holding])).rows)
 
 
-def has_rows_since(group: str, up_to: int, since_ms: int) -> Generator[Statement, Rows, bool]:
-    """Return whether any row with an id of at most `up_to` that was written since a time is left, also set aside."""
-    sql = "SELECT row_id FROM tallymq_outbox WHERE producer_group = ? AND row_id <= ? AND created_ms >= ? LIMIT 1"
-    return bool((yield Statement(sql, [group, up_to, since_ms])).rows)
+def has_stuck_rows(group: str, up_to: int, since_ms: int, holding: Collection[str]) -> Generator[Statement, Rows, bool]:
+    """Return whether a row that was written since a time, with an id of at most `up_to`, is rejected or behind one."""
+    is_stuck = f"(refusal IS NOT NULL OR NOT ({not_held(holding)}))"
+    where = f"producer_group = ? AND row_id <= ? AND created_ms >= ? AND {is_stuck}"
+    sql = f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1"
+    return bool((yield Statement(sql, [group, up_to, since_ms, *holding])).rows)
 
 
 def not_held(holding: Collection[str]) -> str:

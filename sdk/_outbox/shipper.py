@@ -88,7 +88,7 @@ class _Writes:
     """Counts the client's reports of new rows, so that a flush without any needs no query."""
 
     unflushed_ms: int
-    """Rows from before this time were covered by a flush that has ended."""
+    """Rows from before this time are older than the client, or a flush has reported that some of them were refused."""
     reported: int = 0
     flushing: int = 0
     """The count at which the latest flush began."""
@@ -200,19 +200,21 @@ class Shipper:
         try:
             async with asyncio.timeout_at(deadline):
                 up_to = await self._wait_for_rows()
-                has_left_rows = await self._checker.run(
-                    lambda _dialect: reading.has_rows_since(self._outbox.group, up_to, since_ms)
+                has_stuck_rows = await self._checker.run(
+                    lambda _dialect: reading.has_stuck_rows(self._outbox.group, up_to, since_ms, self._holding)
                 )
         except Exception as error:  # noqa: BLE001 - no error may look like a failure of the caller's transaction
             log.info("The outbox was not flushed: %s: %s", type(error).__name__, error)
             return False
         writes.flushed = max(writes.flushed, count)
-        writes.unflushed_ms = max(writes.unflushed_ms, began_ms)
+        if has_stuck_rows:
+            # Only then, because a transaction that is still open may have written its rows before this time.
+            writes.unflushed_ms = max(writes.unflushed_ms, began_ms)
         # The process may be frozen or ended next. The next one to commit a row would then wait for the lease to expire.
         with contextlib.suppress(Exception):
             async with asyncio.timeout_at(deadline), self._stepping:
                 await self._lease.leave()
-        return not has_left_rows
+        return not has_stuck_rows
 
     async def close(self, deadline: float) -> None:
         """Stop and release the lease. The next shipper completes an interrupted shipment.

@@ -24,12 +24,20 @@ PAUSE_S_MAX = 1.0
 _DECIDED = (AlreadyDecided, HandleExpired, UnknownTransaction)
 """The broker forgets only decided transactions."""
 
+IsOpen = Callable[[], bool]
+"""Returns whether the outer transaction that a session had joined is still open. Thread-safe."""
+
 
 @dataclass(slots=True)
 class _Half:
     handle: HalfHandle
     commit: bool | None
     """None if only a check can find the outcome."""
+    is_open: IsOpen | None
+
+    @property
+    def has_ended(self) -> bool:
+        return self.is_open is None or not self.is_open()
 
 
 class Undecided:
@@ -59,16 +67,17 @@ class Undecided:
         if done.cancelled() or not isinstance(done.exception(), (type(None), *_DECIDED)):
             self.leave([handle], commit)
 
-    def leave(self, handles: Sequence[HalfHandle], commit: bool | None = None) -> None:
+    def leave(self, handles: Sequence[HalfHandle], commit: bool | None = None, is_open: IsOpen | None = None) -> None:
         """Remember half messages that are left to a check."""
         for handle in handles:
-            self._left[handle.id] = _Half(handle, commit)
+            self._left[handle.id] = _Half(handle, commit, is_open)
             if len(self._left) > LEFT_MAX:
                 del self._left[next(iter(self._left))]
 
     async def wait(self, deadline: float) -> bool:
-        """Return whether the broker has the decisions of all present half messages by `deadline` (loop time)."""
-        ids = [*self._left, *self._sending]
+        """Return whether the broker has the decisions of all ended transactions by `deadline` (loop time)."""
+        ids = [each for each, half in self._left.items() if half.has_ended]
+        ids += self._sending
         try:
             async with asyncio.timeout_at(deadline):
                 for retry in itertools.count():

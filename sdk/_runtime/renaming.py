@@ -44,9 +44,11 @@ class CheckPostponed(Unavailable):
 class RenameCheck:
     """Checks the consumers of one attempt to start. They share the broker's answer, since they share a default."""
 
-    def __init__(self, cluster: ClusterAccess, executor: Executor) -> None:
+    def __init__(self, cluster: ClusterAccess, executor: Executor, attempt_s: float) -> None:
         self._cluster = cluster
         self._executor = executor
+        self._search_s_min = attempt_s / 8
+        """Half the time that a search usually gets. A shorter one that times out says nothing of the inbox's size."""
         self._started: set[str] | None = None
         """The topics that the default group has begun to read. None until the broker was asked."""
         self._is_complete = False
@@ -103,6 +105,9 @@ class RenameCheck:
                 raise wrong from error
             if not isinstance(error, TimeoutError) and not is_timeout(error):
                 log.warning("The inbox cannot be read now: %s: %s", type(error).__name__, error)
+                raise CheckPostponed(spec, "database") from error
+            if timeout_s < self._search_s_min:
+                # The attempt has spent its time on something else, such as a broker that has only just come back.
                 raise CheckPostponed(spec, "database") from error
         # The inbox has just answered a probe, so it is too large to scan, and a repeat would never end either. After a
         # rename the scan is short, because it stops at the old group's first row.

@@ -38,6 +38,7 @@ from tallymq._outbox.shipper import Shipper
 from tallymq._produce.batcher import RECORDS_FULL, HalfHandle
 from tallymq._produce.claims import Claim
 from tallymq._produce.engine import Engine
+from tallymq._produce.undecided import IsOpen
 from tallymq._pruning.upkeep import Upkeep
 from tallymq._runtime.background_start import BackgroundStart
 from tallymq._runtime.health import (
@@ -237,15 +238,14 @@ class Runtime:
                 ) from None
         await self._topics.ensure_all(deadline)
         self._share_pools()
-        await self._start_consumers(deadline, probe_s)
+        await self._start_consumers(RenameCheck(self.cluster, self._executor, timeout_s), deadline, probe_s)
         self._has_started = True
         has_nodes = self.cluster.settings.transport.has_nodes
         if self._watches_broker and has_nodes and not (self._broker_watch or self._closing):
             self._broker_watch = asyncio.create_task(watch_broker(self.cluster.routes))
 
-    async def _start_consumers(self, deadline: float, probe_s: Callable[[], float]) -> None:
+    async def _start_consumers(self, renames: RenameCheck, deadline: float, probe_s: Callable[[], float]) -> None:
         """Start the consumers that are not yet running. Raises TallyError; CheckPostponed after starting the others."""
-        renames = RenameCheck(self.cluster, self._executor)
         postponed: CheckPostponed | None = None
         for number, registered in enumerate(self._registry.consumers):
             if number in self._started:
@@ -482,10 +482,10 @@ class Runtime:
         self.engine.open_ids.difference_update(handle.id for handle in handles)
         self.engine.decide_soon(handles, commit=False)
 
-    async def leave_to_check(self, handles: Sequence[HalfHandle]) -> None:
+    async def leave_to_check(self, handles: Sequence[HalfHandle], is_open: IsOpen | None = None) -> None:
         """The database's outcome is unknown: leave half messages to the check, and outbox rows to the shipper."""
         self.engine.open_ids.difference_update(handle.id for handle in handles)
-        self.engine.undecided.leave(handles)
+        self.engine.undecided.leave(handles, is_open=is_open)
         if not handles:
             self.wake_shipper()
 

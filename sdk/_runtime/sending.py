@@ -389,7 +389,8 @@ def committed(work: UnitOfWork) -> Flow[None]:
         # Rolling back a savepoint removes a marker row, but pg_xact_status knows only the outcome of the whole
         # transaction. So the half messages must be rolled back explicitly.
         work.adapter.on_savepoint_rollback(work.connection, lambda: work.drive(withdraw(work)))
-    yield from leave_to_check(work)
+    is_open = work.adapter.watch_outer(work.connection)
+    yield from _report(work, EngineCall(lambda runtime: runtime.leave_to_check(work.handles, is_open)))
 
 
 def withdraw(work: UnitOfWork) -> Flow[None]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -182,6 +183,12 @@ class SqlAlchemyAdapter(Adapter):
         """Return whether the session is bound to a connection, and so has joined its transaction without ending it."""
         bind = connection.get_bind() if isinstance(connection, Session | AsyncSession) else None
         return isinstance(bind, Connection) and bind.in_transaction()
+
+    def watch_outer(self, connection: Any) -> Callable[[], bool]:
+        """See `Adapter`."""
+        # A strong reference would keep a connection that the program has dropped from returning to its pool.
+        outer = weakref.ref(connection.get_bind().get_transaction())
+        return lambda: (transaction := outer()) is not None and transaction.is_active
 
     def after_outer_rollback(self, connection: Any, action: Callable[[Adapter, Any], None]) -> None:
         """See `Adapter`."""

@@ -8,12 +8,15 @@ from contextlib import closing
 
 import aiosqlite
 import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session
 
 from tallymq import AsyncTally, ConfigurationError, Tally
+from tallymq._outbox import rows
 from tallymq.memory import SimulatedCrash
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.sdk.banks import ask
-from tests.support.sdk.outbox import ROWS, spend
+from tests.support.sdk.outbox import ROWS, put, spend
 from tests.support.sdk.processes import in_forked_child
 from tests.support.sdk.transactions import transactions
 from tests.support.waiting import WAIT_S, wait_for
@@ -114,6 +117,54 @@ def test_a_refused_row_fails_one_flush_and_no_later_one(place, path):
         assert ask(path, ROWS) == [(1,)]
 
 
+def test_it_tells_of_a_refused_row_that_was_written_before_an_earlier_flush(place, path, monkeypatch):
+    with shop(place, path, mode="outbox") as tally:
+        spend(tally, path, "transfers", "paid")
+        written_ms = rows.now_ms()
+        wait_for("a later time", lambda: rows.now_ms() > written_ms)
+        assert tally.flush(WAIT_S)
+        # As in another thread, whose COMMIT outlasts that flush. SQLite allows only one writer.
+        monkeypatch.setattr(rows, "now_ms", lambda: written_ms)
+        spend(tally, path, "misspelt", "refused")
+        assert not tally.flush(WAIT_S)
+
+
+def test_it_tells_of_a_row_that_waits_behind_a_refused_one(place, path):
+    place.create_topic("ordered", order="key")
+    put(path, "shop", ("ordered", "refused", "key"))
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute("UPDATE tallymq_outbox SET refusal = 'X', created_ms = 0")
+    with shop(place, path, mode="outbox") as tally:
+        spend(tally, path, "ordered", "behind", "key")
+        assert not tally.flush(WAIT_S)
+
+
+def test_a_slow_transaction_that_commits_at_the_last_moment_does_not_fail_it(place, path):
+    slow = []
+    # This row stays, so the highest id does not depend on what has been sent.
+    put(path, "other", ("transfers", "refused", ""))
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute("UPDATE tallymq_outbox SET row_id = 100, refusal = 'X'")
+
+    def commit_slow(sql):
+        if "created_ms >=" in sql and not slow:
+            slow.append(sql)
+            put(path, "shop", ("transfers", "slow", ""))
+            # It took its id before the flushed transaction did.
+            with closing(sqlite3.connect(path)) as db, db:
+                db.execute("UPDATE tallymq_outbox SET row_id = 50 WHERE producer_group = 'shop'")
+
+    def connect():
+        db = sqlite3.connect(path, timeout=WAIT_S)
+        db.set_trace_callback(commit_slow)
+        return db
+
+    with Tally(place.url, service="shop", database=connect, mode="outbox") as tally:
+        spend(tally, path, "transfers", "paid")
+        assert tally.flush(WAIT_S)
+        assert slow
+
+
 @pytest.mark.long
 @both_modes
 def test_it_ends_under_steady_load_and_covers_each_callers_commit(cluster, topic, path, mode):
@@ -160,6 +211,22 @@ def test_an_open_transaction_may_flush_an_earlier_one(place, path):
             tx.publish("transfers", "open")
             assert tally.flush(WAIT_S)
             assert visible(place) == ["earlier"]
+
+
+def test_it_waits_for_a_joined_session_only_once_the_outer_transaction_has_ended(place, path):
+    place.stop_clock()
+    engine = create_engine(f"sqlite:///{path}")
+    with shop(place, path) as tally:
+        with engine.begin() as outer:
+            with Session(bind=outer) as session, tally.transaction(session) as tx:
+                session.execute(text("UPDATE account SET balance = balance - 1"))
+                tx.publish("transfers", "joined")
+            assert tally.flush(BRIEF_S)
+        assert not tally.flush(BRIEF_S)
+        place.advance(60)
+        assert tally.flush(WAIT_S)
+        assert visible(place) == ["joined"]
+    engine.dispose()
 
 
 def test_after_close_it_tells_whether_anything_was_left(place, path):

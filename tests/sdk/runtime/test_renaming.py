@@ -1,6 +1,8 @@
 """A service that starts on its old database under a new name applies no message again."""
 
+import asyncio
 import sqlite3
+import threading
 from contextlib import closing
 
 import pytest
@@ -8,7 +10,7 @@ import pytest
 from tallymq import ConfigurationError, Tally, Unavailable
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.sdk.banks import ask, balance
-from tests.support.waiting import wait_for
+from tests.support.waiting import WAIT_S, wait_for
 
 
 @pytest.fixture
@@ -166,3 +168,49 @@ def test_a_broker_that_cannot_answer_refuses_no_group_that_has_run(place, path, 
         assert names(tally, "waits for the broker")
         place.on_call = None
         wait_for("its backlog", lambda: ask(path, "SELECT 1 FROM tallymq_inbox WHERE consumer_group = 'audit'"))
+
+
+@pytest.fixture
+def slow_search(path):
+    """Return a function that connects, and an event until which a search for other groups' rows does not end."""
+    is_quick = threading.Event()
+
+    def connect():
+        db = sqlite3.connect(path, timeout=30)
+        db.set_trace_callback(lambda sql: "consumer_group NOT IN" in sql and is_quick.wait(WAIT_S))
+        return db
+
+    yield connect, is_quick
+    is_quick.set()
+
+
+@pytest.mark.long
+def test_a_start_that_has_little_time_left_repeats_the_search(place, path, consume, slow_search):
+    consume("old")
+    connect, is_quick = slow_search
+
+    async def late_broker(method):
+        if method == "CreateTopic":
+            place.on_call = None
+            await asyncio.sleep(1.1)
+
+    place.on_call = late_broker
+    with Tally(place.url, service="new", database=connect, timeout_s=2) as tally:
+        tally.declare_topic("receipts")
+        tally.consumer("transfers")(credit)
+        tally.start()
+        assert names(tally, "waits for the database")
+        is_quick.set()
+        wait_for("the refusal", lambda: names(tally, 'group="old" to continue'))
+    assert balance(path) == 1100
+
+
+@pytest.mark.long
+def test_a_new_group_starts_if_the_inbox_is_too_large_to_search(place, path, slow_search, caplog):
+    connect, _ = slow_search
+    with Tally(place.url, service="bank", database=connect, timeout_s=2) as tally:
+        tally.consumer("transfers")(credit)
+        tally.start()
+        tally.publish("transfers", 100)
+        wait_for("the transfer", lambda: balance(path) == 1100)
+    assert "could not be searched in time" in caplog.text
