@@ -124,8 +124,7 @@ def sink(
         raise click.UsageError(f"--time-zone: {time_zone!r} is not the name of a zone, such as Europe/Berlin or UTC.")
     warn_of_slips(run.printer, f"Group {group} on {topic}", options)
     units = {key_of(field): unit for field, unit in time_unit}
-    if reading in READING_OF_RELEASE:
-        reading = READING_OF_RELEASE[reading]
+    reading = READING_OF_RELEASE.get(reading or "", reading)
     values = ValueOptions(zone, units, frozenset(map(key_of, base64)), reading)
     with usage_errors(), listening(listen_http) as listener:
         read_url = url_reader(urls)
