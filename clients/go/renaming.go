@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strconv"
 	"time"
 
 	"tallymq.example/tallymq/internal/tables"
@@ -21,6 +22,8 @@ const (
 	scanTimeout = 10 * time.Second
 	// scanFailuresMax is how often a scan may fail on a database that begins transactions. Its cause is then taken to last.
 	scanFailuresMax = 3
+	// rescanPause keeps the repeats of such a scan, or of one that is too slow, from loading the database.
+	rescanPause = time.Minute
 )
 
 var errRenamed = errors.New("tallymq: Config.RefuseRenamed has refused a handler")
@@ -60,28 +63,52 @@ func (s *Store[Tx]) renameCheckOf(in *inbox[Tx]) *renameCheck {
 
 // run returns once the consumer may subscribe or ctx has ended. It returns errRenamed if the consumer is refused.
 func (r *renameCheck) run(ctx context.Context, k *consumer) error {
-	client := r.db.client
-	state, askErr := r.askBroker(ctx)
-	if state == groupStarted {
-		return nil
-	}
-	former := r.awaitFormerGroup(ctx, k)
-	if former == "" {
-		return nil
-	}
-	for retries := 0; state == groupUnknown && client.config.RefuseRenamed; retries++ {
-		awaited := fmt.Sprintf("the broker to say whether it is new, because the inbox has rows of the group %s; set "+
-			"HandlerOptions.Group to %q if the service was renamed, or else to %q", former, former, r.place.Group)
-		k.noteWait(awaited)
-		k.logRarely(slog.LevelWarn, "tallymq: a group waits for "+awaited, askErr)
+	refuses := r.db.client.config.RefuseRenamed
+	var (
+		former   string
+		scanErr  error
+		nextScan time.Time
+	)
+	for retries := 0; ; retries++ {
+		state, askErr := r.askBroker(ctx)
+		if state == groupStarted {
+			return nil
+		}
+		if former == "" && !time.Now().Before(nextScan) {
+			former, scanErr = r.awaitFormerGroup(ctx, k)
+			nextScan = time.Now().Add(rescanPause)
+		}
+		switch {
+		case ctx.Err() != nil || scanErr == nil && former == "":
+			return nil
+		case scanErr != nil && (!refuses || tables.IsForbidden(scanErr)):
+			k.log.Warn("tallymq: a group starts without the check for a renamed service, because the inbox cannot be "+
+				"scanned; setting HandlerOptions.Group skips that check", "error", scanErr)
+			return nil
+		case scanErr != nil:
+			r.reportWait(k, "a complete scan of the inbox", "the old name", scanErr)
+		case state == groupUnknown && refuses:
+			awaited := "the broker to say whether it is new, because the inbox has rows of the group " + former
+			r.reportWait(k, awaited, strconv.Quote(former), askErr)
+		default:
+			return r.reportRename(k, former)
+		}
 		if !sleep(ctx, backoff(retries+3, outagePauseMax)) {
 			return nil
 		}
-		state, askErr = r.askBroker(ctx)
 	}
-	if state == groupStarted {
-		return nil
-	}
+}
+
+// reportWait names a wait and its cure, in Health and in the log.
+func (r *renameCheck) reportWait(k *consumer, awaited, oldName string, cause error) {
+	awaited += fmt.Sprintf("; set HandlerOptions.Group to %s if the service was renamed, or else to %q", oldName, r.place.Group)
+	k.noteWait(awaited)
+	k.logRarely(slog.LevelWarn, "tallymq: a group waits for "+awaited, cause)
+}
+
+// reportRename names the former group, and returns errRenamed if the consumer is refused.
+func (r *renameCheck) reportRename(k *consumer, former string) error {
+	client := r.db.client
 	problem := fmt.Sprintf("This database has applied messages of %[1]q as group %[2]q, and none as the default group "+
 		"%[3]q, which would apply them again. If the service was renamed, set HandlerOptions.Group to %[2]q. If it does "+
 		"other work, set HandlerOptions.Group to %[3]q.", r.place.Topic, former, r.place.Group)
@@ -113,15 +140,15 @@ func (r *renameCheck) askBroker(ctx context.Context) (groupState, error) {
 	return groupNew, nil
 }
 
-// awaitFormerGroup returns a group that has applied the topic in place of the default group. It waits out an outage of
-// the database. It returns "" if there is no such group, the check is given up, or ctx has ended.
-func (r *renameCheck) awaitFormerGroup(ctx context.Context, k *consumer) string {
+// awaitFormerGroup returns a group that has applied the topic in place of the default group, or "" if there is none. It
+// waits out an outage of the database, and returns an error that a prompt repeat will not cure.
+func (r *renameCheck) awaitFormerGroup(ctx context.Context, k *consumer) (string, error) {
 	k.noteWait("the database")
 	failures := 0
 	for retries := 0; ; retries++ {
 		former, err := r.scan(ctx)
 		if err == nil || ctx.Err() != nil {
-			return former
+			return former, err
 		}
 		var waits *outage
 		if errors.As(err, &waits) {
@@ -130,13 +157,11 @@ func (r *renameCheck) awaitFormerGroup(ctx context.Context, k *consumer) string 
 			failures++
 			isSlow := errors.Is(err, context.DeadlineExceeded) || tables.IsStatementTimeout(err)
 			if isSlow || tables.IsForbidden(err) || failures == scanFailuresMax {
-				k.log.Warn("tallymq: a group starts without the check for a renamed service, because the inbox cannot be "+
-					"scanned; setting HandlerOptions.Group skips that check", "error", err)
-				return ""
+				return "", err
 			}
 		}
 		if !sleep(ctx, backoff(retries+3, outagePauseMax)) {
-			return ""
+			return "", ctx.Err()
 		}
 	}
 }

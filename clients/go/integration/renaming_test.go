@@ -182,18 +182,29 @@ func TestRenameCheckWaitsForBrokersAnswerOnlyIfRenamesAreRefused(t *testing.T) {
 	}
 }
 
-func TestSlowScanDoesNotKeepConsumerFromStarting(t *testing.T) {
-	forDrivers(t, []string{"pgx"}, func(d *database) {
-		d.withOldRows(tallymq.Config{})
-		d.exec("CREATE FUNCTION slow(topic text) RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(60); RETURN topic; END'")
-		s := d.store(1, tallymq.Config{Service: d.newName(), RefuseRenamed: true})
-		d.exec("ALTER TABLE tallymq_inbox RENAME TO inbox_rows")
-		d.exec("CREATE VIEW tallymq_inbox AS SELECT consumer_group, slow(topic) AS topic FROM inbox_rows")
-		collect(s, tallymq.HandlerOptions{})
-		d.start(s.run)
-		d.waitForLog("messages wait") // The handler has its message, but the view takes no row.
-		equal(d.T, d.countLogs(skipWarning), 1)
-	})
+func TestScanThatNeverEndsIsSkippedOnlyByDefault(t *testing.T) {
+	faults := map[string]string{"slow": "pg_sleep(60)", "cut": "pg_terminate_backend(pg_backend_pid()), pg_sleep(60)"}
+	for name, fault := range faults {
+		for _, refuses := range []bool{false, true} {
+			t.Run(fmt.Sprint(name, " refuses ", refuses), func(t *testing.T) {
+				d := newDatabase(newWorld(t), "pgx")
+				d.withOldRows(tallymq.Config{})
+				d.exec("CREATE FUNCTION faulty(topic text) RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN PERFORM %s; RETURN topic; END'", fault)
+				s := d.store(1, tallymq.Config{Service: d.newName(), RefuseRenamed: refuses})
+				d.exec("ALTER TABLE tallymq_inbox RENAME TO inbox_rows")
+				d.exec("CREATE VIEW tallymq_inbox AS SELECT consumer_group, faulty(topic) AS topic FROM inbox_rows")
+				collect(s, tallymq.HandlerOptions{})
+				d.start(s.run)
+				if refuses {
+					d.waitForProblem(s, "waits for a complete scan of the inbox; set HandlerOptions.Group")
+					equal(t, s.client.Health().Ready, false)
+					return
+				}
+				d.waitForLog("messages wait") // The handler has its message, but the view takes no row.
+				equal(t, d.countLogs(skipWarning), 1)
+			})
+		}
+	}
 }
 
 func TestGroupThatHasRunBeforeMakesNoScan(t *testing.T) {

@@ -9,6 +9,7 @@ import { STACKS } from "./stacks.js";
 import { IS_POSTGRES, latch, NODES, Service, waitFor } from "./support.js";
 
 const REFUSAL = /not started.*as group "old".*set the handler's option `group` to "old"/;
+const WAIT = /waits for a complete search.*Set the handler's option `group`/s;
 
 /** Returns a service that has not started, whose database has a row of its topic for the group `old`. */
 async function renamed(t: TestContext, options: Partial<TallyOptions<unknown>> = {}, stack = "driver", poolSize = 10) {
@@ -124,14 +125,27 @@ test("a handler waits until the broker says that its group is new, and searches 
   assert.equal(searches, 1);
 });
 
-test("a search that always fails lets the handler run, after a warning", async (t) => {
-  const service = await renamed(t, { refuseRenamed: true });
+/** Returns a started service whose searches of the inbox all fail. */
+async function startWithFailingSearch(t: TestContext, refuseRenamed: boolean) {
+  const service = await renamed(t, { refuseRenamed });
   interceptSearches(service, (statement, run) => run({ ...statement, text: `${statement.text} is no SQL` }));
   await service.tally.start();
+  return service;
+}
+
+test("by default, a search that always fails lets the handler run, after a warning", async (t) => {
+  const service = await startWithFailingSearch(t, false);
   await service.received();
   assert.equal(service.logs.length, 1);
   assert.match(service.logs.join(), /starts without the check for a renamed service/);
   assert.equal(service.tally.health().ready, true);
+});
+
+test("with the option, a search that always fails makes the handler wait", async (t) => {
+  const { tally, topic } = await startWithFailingSearch(t, true);
+  tally.handle(topic, () => {});
+  await waitFor("the wait", () => WAIT.test(tally.health().problems.join()));
+  assert.equal(tally.health().ready, false);
 });
 
 test("the server ends a slow search", { concurrency: true }, async (t) => {
@@ -152,7 +166,7 @@ test("the server ends a slow search", { concurrency: true }, async (t) => {
     t.test("and with the option the handler waits", async (t) => {
       const { tally, topic } = await startSlowly(t, true);
       tally.handle(topic, () => {});
-      await waitFor("the wait", () => /not ended in time.*`group`/.test(tally.health().problems.join()));
+      await waitFor("the wait", () => WAIT.test(tally.health().problems.join()));
       assert.equal(tally.health().ready, false);
     }),
   ]);

@@ -11,12 +11,12 @@ import { selectOtherGroup } from "../tables/inbox-groups.js";
 
 const ASK_MS_MAX = 2_000;
 const SCAN_MS_MAX = 5_000;
-/** With `refuseRenamed`, a scan that was too slow is repeated with this limit, and after a pause that is as long. */
+/** With `refuseRenamed`, a scan that was too slow or kept failing is repeated with this limit, after as long a pause. */
 const LONG_SCAN_MS_MAX = 30_000;
 /** The start gets the result of the first try, unless the pool keeps that try waiting. */
 const FIRST_TRY_MS_MAX = ASK_MS_MAX + SCAN_MS_MAX + 1_000;
 const BACKOFF_MS_MAX = 2_000;
-/** If the scan fails so often although the database answers, a repeat will not cure it. */
+/** If the scan fails so often although the database answers, a prompt repeat will not cure it. */
 const SCAN_FAILURES_MAX = 3;
 
 /** Whether the broker has ever given the group a message of the topic. */
@@ -110,8 +110,8 @@ export class RenameCheck {
         if (stopping.aborted) return;
         this.#state = "waiting";
         // The first failure may be only a stale connection.
-        if (retries > 0 || error instanceof SlowScan) problems.report(this.#activity, error);
-        if (error instanceof SlowScan) pauseMs = LONG_SCAN_MS_MAX;
+        if (retries > 0 || error instanceof IncompleteScan) problems.report(this.#activity, error);
+        if (error instanceof IncompleteScan) pauseMs = LONG_SCAN_MS_MAX;
       }
       this.#changed.notify();
       if (this.#hasEnded || !(await sleep(pauseMs, stopping))) return;
@@ -169,13 +169,12 @@ export class RenameCheck {
       });
     } catch (error) {
       if (!hasBegun || isLockTimeout(error)) throw error;
-      if (isForbidden(error)) return undefined;
-      const isSlow = isStatementTimeout(error);
-      if (isSlow && refuseRenamed) {
+      const mayPass = !isForbidden(error) && !isStatementTimeout(error);
+      if (mayPass && ++this.#scanFailures < SCAN_FAILURES_MAX) throw error;
+      if (refuseRenamed && !isForbidden(error)) {
         this.#scanLimitMs = LONG_SCAN_MS_MAX;
-        throw new SlowScan(group);
+        throw new IncompleteScan(group, error);
       }
-      if (!isSlow && ++this.#scanFailures < SCAN_FAILURES_MAX) throw error;
       problems.log(
         "warn",
         `The consumer of ${topic} starts without the check for a renamed service: ${describe(error)}`,
@@ -185,11 +184,11 @@ export class RenameCheck {
   }
 }
 
-class SlowScan extends TallyError {
-  constructor(group: string) {
+class IncompleteScan extends TallyError {
+  constructor(group: string, cause: unknown) {
     super(
-      "The search of the inbox for the old group of a renamed service has not ended in time. If the service was not " +
-        `renamed, set the handler's option \`group\` to "${group}".`,
+      `It waits for a complete search of the inbox for a renamed service's old group (${describe(cause)}). Set the ` +
+        `handler's option \`group\`: to the old name after a rename, or else to "${group}".`,
     );
   }
 }

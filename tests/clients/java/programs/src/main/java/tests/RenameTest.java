@@ -27,6 +27,9 @@ import tallymq.spring.TallyListener;
 class RenameTest {
     private static final String REFUSE = "tallymq.refuse-renamed=true";
     private static final String SLOW = App.ON_POSTGRES ? "pg_sleep(60) IS NULL" : "SLEEP(60) = 1";
+    private static final String CUT = App.ON_POSTGRES
+            ? "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(3) WHERE ? <> ?"
+            : "KILL (CONNECTION_ID() * (? <> ?))";
 
     /** Owns the topic, whose one message it has applied as the group "collector". */
     private App old;
@@ -152,19 +155,24 @@ class RenameTest {
     }
 
     @Test
-    void aScanThatCanNeverSucceedIsSkipped() throws Exception {
-        var pool = new WatchedPool("SELECT missing FROM tallymq_inbox WHERE topic IN (?, ?)");
-        try (App app = renamed(pool, REFUSE).start(Billing.class)) {
+    void aScanThatAlwaysLosesItsConnectionIsSkippedByDefault() throws Exception {
+        try (App app = renamed(new WatchedPool(CUT)).start(Billing.class)) {
             assertThat(firstBody(app)).isEqualTo("A");
         }
     }
 
     @Test
+    void withTheOptionAScanThatAlwaysFailsMakesTheListenerWait() throws Exception {
+        var pool = new WatchedPool("SELECT missing FROM tallymq_inbox WHERE topic IN (?, ?)");
+        try (App app = renamed(pool, REFUSE).start(Billing.class)) {
+            App.await("the wait", () -> app.health().contains("Set the group"));
+            assertThat(app.context.getBean(Billing.class).bodies).isEmpty();
+        }
+    }
+
+    @Test
     void aScanThatLosesItsConnectionIsRepeatedAfterTheStart() throws Exception {
-        var pool = new WatchedPool(
-                App.ON_POSTGRES
-                        ? "SELECT pg_terminate_backend(pg_backend_pid()), pg_sleep(3) WHERE ? <> ?"
-                        : "KILL (CONNECTION_ID() * (? <> ?))");
+        var pool = new WatchedPool(CUT);
         try (var logs = new Logs();
                 App app = renamed(pool, REFUSE).start(Billing.class)) {
             assertThat(app.health()).startsWith("DOWN").contains("cannot read tallymq_inbox");
@@ -184,7 +192,7 @@ class RenameTest {
     @Test
     void withTheOptionASlowScanMakesTheListenerWait() {
         try (App app = renamed(new WatchedPool("SELECT 1 WHERE ? <> ? AND " + SLOW), REFUSE).start(Billing.class)) {
-            assertThat(app.health()).startsWith("DOWN").contains("too slow", "Set the group");
+            assertThat(app.health()).startsWith("DOWN").contains("complete scan", "Set the group");
         }
     }
 

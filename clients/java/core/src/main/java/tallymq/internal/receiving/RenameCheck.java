@@ -32,17 +32,19 @@ import tallymq.v1.GetGroupRequest;
 final class RenameCheck {
     private static final long ASK_MS_MAX = 2000;
     private static final Duration QUERY_MAX = Duration.ofSeconds(5);
-    /** Keeps the repeats of a scan that is too slow from loading the database. */
-    private static final Duration SLOW_SCAN_PAUSE = Duration.ofMinutes(1);
+    /** If the scan fails so often although transactions begin, a prompt repeat will not cure it. */
+    private static final int SCAN_FAILURES_MAX = 3;
+    /** Keeps the repeats of such a scan, or of one that is too slow, from loading the database. */
+    private static final Duration RESCAN_PAUSE = Duration.ofMinutes(1);
 
     private static final String APPLIED =
             "This database has applied messages of \"%1$s\" as group \"%2$s\", and none as "
                     + "the default group \"%3$s\", which would apply them again. If the service was renamed, set the group of "
                     + "its @TallyListener or Subscription to \"%2$s\". If it does other work, set that group to \"%3$s\".";
-    private static final String TOO_SLOW =
-            "The inbox is too large or too slow to tell whether the service was renamed. "
+    private static final String INCOMPLETE =
+            "The listener waits for a complete scan of the inbox, to tell whether the service was renamed. "
                     + "Set the group of the @TallyListener or Subscription of \"%s\": to the old name after a rename, or else "
-                    + "to \"%s\".";
+                    + "to \"%s\". %s";
 
     private final Listener.Options options;
     private final Set<String> ownGroups;
@@ -54,7 +56,10 @@ final class RenameCheck {
     /** What the inbox has answered, so that a wait for the broker does not scan it again. */
     private @Nullable String oldGroup;
 
+    private int scanFailures;
     private Deadline nextScan = Deadline.after(Duration.ZERO);
+    /** What health says until that scan. */
+    private String waitText = "";
 
     /** The listener must never receive, so that its group stays new and the next start refuses too. */
     static final class RefusedException extends TallyException {
@@ -160,7 +165,7 @@ final class RenameCheck {
     /** JDBC ignores an interrupt, so the scan has its own thread, for which neither a stop nor the JVM waits. */
     private Optional<String> askInbox() throws InterruptedException {
         if (!nextScan.hasPassed()) {
-            throw tooSlow();
+            throw new TallyException(waitText);
         }
         var scan = new FutureTask<>(() -> database.read(this::scan));
         Threads.named("rename-check", /* daemon= */ true).newThread(scan).start();
@@ -192,20 +197,19 @@ final class RenameCheck {
 
     /** Returns if the listener starts unchecked, as when it may not read the inbox. Throws to repeat the scan. */
     private void skipOrRepeat(ScanException failure) {
-        // This comes first, because MariaDB's driver also reports a killed connection as a timeout.
-        if (SqlErrors.isLostConnection(failure) || SqlErrors.isLocked(failure)) {
+        boolean isForbidden = SqlErrors.isForbidden(failure);
+        // MariaDB's driver also reports a killed connection as a timeout.
+        boolean isSlow = SqlErrors.isQueryTimeout(failure) && !SqlErrors.isLostConnection(failure);
+        if (SqlErrors.isLocked(failure) || (!isForbidden && !isSlow && ++scanFailures < SCAN_FAILURES_MAX)) {
             throw failure;
         }
-        if (refuses && SqlErrors.isQueryTimeout(failure)) {
-            nextScan = Deadline.after(SLOW_SCAN_PAUSE);
-            throw tooSlow();
+        if (refuses && !isForbidden) {
+            nextScan = Deadline.after(RESCAN_PAUSE);
+            waitText = INCOMPLETE.formatted(options.topic(), options.group(), failure.getMessage());
+            throw new TallyException(waitText);
         }
         String text = "The listener of %s starts without the check for a renamed service. %s";
         Problems.LOG.log(Level.WARNING, text.formatted(options.name(), failure.getMessage()));
-    }
-
-    private TallyException tooSlow() {
-        return new TallyException(TOO_SLOW.formatted(options.topic(), options.group()));
     }
 
     /** A failure of the scan's own statements. */

@@ -69,7 +69,7 @@ public final class SqlErrors {
         return has(error, "42P01|1146");
     }
 
-    static boolean isForbidden(Throwable error) {
+    public static boolean isForbidden(Throwable error) {
         return has(error, "42501|1142|1143");
     }
 
