@@ -143,22 +143,12 @@ final class Decider {
     }
 
     private void failed(Half half, Throwable error) {
-        switch (error instanceof TallyException refusal ? refusal.errorName() : "") {
-            // Another process has sent the commit, and then deleted the marker.
-            case "ALREADY_COMMITTED" -> unconfirmed.confirm(half.id());
-            case "ALREADY_ROLLED_BACK" -> {
-                MarkerCleaner.reportDisagreement(half.id());
-                unconfirmed.forget(half.id());
-            }
-            // It has expired since its decision, or a restore has lost it. No repeat could tell.
-            case "UNKNOWN_TRANSACTION" -> {
-                problems.warn("Sending a decision", error);
-                unconfirmed.forget(half.id());
-            }
-            default -> {
-                problems.warn("Sending a decision", error);
-                unconfirmed.giveUp(half.id());
-            }
+        String errorName = error instanceof TallyException refusal ? refusal.errorName() : "";
+        if (errorName.equals("ALREADY_ROLLED_BACK")) {
+            MarkerCleaner.reportDisagreement(half.id());
+        } else if (!errorName.equals("ALREADY_COMMITTED")) {
+            problems.warn("Sending a decision", error);
         }
+        unconfirmed.noteFailure(half.id(), errorName);
     }
 }

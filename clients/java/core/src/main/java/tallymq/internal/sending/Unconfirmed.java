@@ -18,13 +18,16 @@ final class Unconfirmed {
     /** The most memory for decisions that have been given up. */
     private static final int GIVEN_UP_KIB_MAX = 16 << 10;
     /** How long after its due time a check is taken to have been answered. */
-    private static final Duration CHECK_TIME = Duration.ofMinutes(1);
+    static final Duration CHECK_TIME = Duration.ofMinutes(1);
 
     private final Duration checkAfter;
     private final Map<String, Decision> byId = new ConcurrentHashMap<>();
     private int givenUpKib;
     /** Until then, a decision that cannot be sent again may wait for its check. */
     private volatile Deadline doubtfulUntil = Deadline.after(Duration.ZERO);
+
+    /** Whether a decision was dropped for lack of memory, and the broker has confirmed none since. */
+    private boolean hasOverflowed;
 
     private boolean isClosed;
 
@@ -59,7 +62,25 @@ final class Unconfirmed {
 
     /** Notes that the broker needs no decision any more. The id may be that of another process's message. */
     synchronized void confirm(String id) {
+        if (hasOverflowed) {
+            // No check could come during the outage, so their time begins only now.
+            doubtfulUntil = Deadline.after(checkAfter.plus(CHECK_TIME));
+            hasOverflowed = false;
+        }
         remove(id, /* isConfirmed= */ true);
+    }
+
+    /** Takes the name of the error with which a Commit or a Rollback has failed. */
+    void noteFailure(String id, String errorName) {
+        switch (errorName) {
+            // Another process has sent the commit, and then deleted the marker.
+            case "ALREADY_COMMITTED" -> confirm(id);
+            // The broker forgets a transaction only long after its decision.
+            case "HANDLE_EXPIRED" -> confirm(id);
+            // As after a restore of the cluster. Each repeat would fail too.
+            case "ALREADY_ROLLED_BACK", "WRONG_HANDLE" -> forget(id);
+            default -> giveUp(id);
+        }
     }
 
     /** Leaves a decision to a check, or to the next flush. */
@@ -70,6 +91,7 @@ final class Unconfirmed {
         }
         if (givenUpKib + decision.kib() > GIVEN_UP_KIB_MAX) {
             forget(id);
+            hasOverflowed = true;
             return;
         }
         givenUpKib += decision.kib();

@@ -4,6 +4,8 @@ import static org.assertj.core.api.Assertions.assertThat;
 
 import java.time.Duration;
 import java.time.temporal.ChronoUnit;
+import java.util.ArrayDeque;
+import java.util.List;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.Timeout;
@@ -52,6 +54,26 @@ class UnconfirmedTest {
         unconfirmed.giveUp("a");
         assertThat(unconfirmed.flush(FOR_EVER)).isFalse();
         assertThat(attempts).hasValue(1);
+    }
+
+    @Test
+    void theChecksOfDroppedDecisionsGetTheirTimeAfterTheOutage() throws InterruptedException {
+        Duration checksMayTake = Duration.ofSeconds(2);
+        var hasty = new Unconfirmed(checksMayTake.minus(Unconfirmed.CHECK_TIME));
+        for (String id : List.of("kept", "dropped")) {
+            hasty.send(id, 10 << 10, () -> {});
+            hasty.giveUp(id);
+        }
+        Thread.sleep(checksMayTake.plusMillis(10).toMillis()); // The outage outlasts that time.
+        hasty.confirm("kept");
+        assertThat(hasty.flush(FOR_EVER)).isFalse();
+    }
+
+    @Test
+    void aRepeatOfADecisionThatTheBrokerHasForgottenFailsNoFlush() {
+        var errors = new ArrayDeque<>(List.of("", "HANDLE_EXPIRED"));
+        unconfirmed.send("a", 1, () -> unconfirmed.noteFailure("a", errors.remove()));
+        assertThat(unconfirmed.flush(FOR_EVER)).isTrue();
     }
 
     @Test
