@@ -19,12 +19,16 @@ const leftMax = 256
 //
 // It returns false when ctx ends, and while such a transaction waits for a check: because its decision was not stored
 // within Config.Timeout, its outcome is unknown, or it was abandoned. False is no failure of a transaction, so do not
-// repeat one. Its messages follow the database once a running process of the service answers the check.
+// repeat one. Its messages follow the database once a running process of the service answers the check, or a later
+// Flush has repeated the decision of a Transact or a handler.
 //
 // Flush waits neither for open transactions nor for later ones, and does not use the database. The messages of
 // Store.Enqueue are the relay's to send. After Close, Flush reports whether the client has left nothing to a check.
 func (c *Client) Flush(ctx context.Context) bool {
 	undecided := &c.producer.undecided
+	for _, failed := range undecided.takeFailed() {
+		c.producer.repeatDecision(failed)
+	}
 	for _, done := range undecided.pendingNow() {
 		select {
 		case <-done:
@@ -95,6 +99,8 @@ type undecided struct {
 	// left has the transactions that were left to a check, each with the broker's time until which it may yet be
 	// stored. That time is 0 for a transaction that is known to be stored.
 	left map[ID]int64
+	// failed has the background decisions of those transactions, until a Flush repeats them.
+	failed map[ID]*item
 	// overflowMs is 0 unless left has been full. The transactions that did not fit were prepared until that time.
 	overflowMs int64
 }
@@ -125,11 +131,31 @@ func (u *undecided) leave(id ID, storableUntilMs, nowMs int64) {
 	if u.left == nil {
 		u.left = map[ID]int64{}
 	}
-	if len(u.left) < leftMax {
+	if _, isKnown := u.left[id]; isKnown || len(u.left) < leftMax {
 		u.left[id] = storableUntilMs
 	} else {
 		u.overflowMs = max(u.overflowMs, storableUntilMs, nowMs+clockMargin.Milliseconds())
 	}
+}
+
+// keepFailed keeps a decision for the next Flush, if its transaction is in left.
+func (u *undecided) keepFailed(decision *item) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.failed == nil {
+		u.failed = map[ID]*item{}
+	}
+	if _, isKnown := u.left[decision.id]; isKnown {
+		u.failed[decision.id] = decision
+	}
+}
+
+func (u *undecided) takeFailed() map[ID]*item {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	failed := u.failed
+	u.failed = nil
+	return failed
 }
 
 func (u *undecided) pendingNow() []chan struct{} {
@@ -148,6 +174,7 @@ func (u *undecided) forget(id ID) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	delete(u.left, id)
+	delete(u.failed, id)
 }
 
 // forgetOverflow forgets the transactions that did not fit, unless there have been later ones.

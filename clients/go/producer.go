@@ -376,6 +376,13 @@ func (p *producer) rollBackAbandoned(half *Half, done chan struct{}) {
 	p.queueDecision(it)
 }
 
+// repeatDecision queues a background decision again, after it was given up.
+func (p *producer) repeatDecision(failed *item) {
+	it := p.decision(&Half{p, failed.id, failed.handle}, failed.commit)
+	it.then = failed.then
+	p.queueDecision(it)
+}
+
 func (p *producer) backgroundDecision(half *Half, commit bool, confirmed func(ID)) *item {
 	it := p.decision(half, commit)
 	it.then = func(err error) {
@@ -409,6 +416,10 @@ func (p *producer) finishDecision(it *item) {
 		p.undecided.forget(it.id) // An earlier try may have been given up.
 	} else if !it.isFromCheck {
 		p.leaveStored(it.id)
+		// A caller who got the error has left the outcome to its own check function.
+		if it.then != nil {
+			p.undecided.keepFailed(it)
+		}
 	}
 	if it.then != nil {
 		it.then(it.err)

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"tallymq.example/tallymq"
 	pb "tallymq.example/tallymq/tallymqv1"
@@ -108,6 +109,31 @@ func TestFlushIsFalseAfterDecisionThatWasNotStored(t *testing.T) {
 	must(t, client.Close(w.ctx))
 	wantError(t, half.Commit(w.ctx), tallymq.ErrClosed)
 	equal(t, client.Flush(w.ctx), false)
+}
+
+// TestAloneFlushRepeatsDecision needs nodes that a client can reach only through their entry address.
+func TestAloneFlushRepeatsDecision(t *testing.T) {
+	d := newDatabase(newWorld(t), "pgx")
+	entry := newProxy(t, d.nodes[0])
+	s := d.store(1, tallymq.Config{Nodes: []string{entry.address}, CheckAfter: noCheck, Timeout: 5 * time.Second})
+	// The marker is written after the half message is stored, and before the decision is sent.
+	blocker, err := d.direct.Begin()
+	must(t, err)
+	must(t, errorOf(blocker.Exec("LOCK TABLE tallymq_txn IN SHARE MODE")))
+	sent := make(chan error, 1)
+	go func() { sent <- d.send(s, "a") }()
+	eventually(t, "the marker's INSERT", func() bool {
+		return d.transactions(inDoubt) == 1 && len(d.column("SELECT pid FROM pg_locks WHERE NOT granted")) > 0
+	})
+	entry.isDown.Store(true)
+	entry.cut()
+	must(t, blocker.Rollback())
+	must(t, <-sent)
+	equal(t, s.client.Flush(d.ctx), false)
+
+	entry.isDown.Store(false)
+	eventually(t, "a finished flush", func() bool { return s.client.Flush(d.ctx) })
+	equal(t, d.transactions(committed), 1)
 }
 
 func TestFlushIgnoresAbandonAfterDecision(t *testing.T) {

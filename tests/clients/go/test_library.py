@@ -126,6 +126,13 @@ def test_forwarding_when_a_namesake_cluster_has_the_advertised_addresses(go_test
         go_test("-test.run=^TestAloneForwarding$", hidden.proxy.address)
 
 
+@pytest.mark.soak
+def test_a_flush_repeats_a_decision_that_an_outage_has_lost(go_test, postgres, tmp_path):
+    with hidden_cluster(tmp_path) as hidden:
+        selection = "-test.run=^TestAloneFlushRepeatsDecision$"
+        go_test(selection, hidden.proxy.address, TEST_POSTGRES=f"127.0.0.1:{postgres.port}")
+
+
 def test_tls_and_tokens(go_test, tmp_path):
     with Cluster.create(tmp_path, operator="operator") as own:
         Authority.open(tmp_path / "certs").issue("stranger", ["127.0.0.1"], days=1)
