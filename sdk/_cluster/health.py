@@ -19,7 +19,7 @@ from tallymq._cluster.node_states import node_state_notices
 from tallymq._cluster.setup import NAME_OTHERS, setup_notices
 from tallymq._cluster.shard_time import clocks_off, shards_off
 from tallymq._cluster.space import contents, is_full, space_advice
-from tallymq._cluster.stalls import stall_notices, unread_topics
+from tallymq._cluster.stalls import NAMED_MAX, stall_notices, unread_topics
 from tallymq._cluster.survey import Answer, Survey, shards_text
 from tallymq._cluster.uneven_load import uneven_load_notices
 from tallymq._cluster.upgrade import release_order, upgrade_notices
@@ -458,9 +458,12 @@ def _longest_stalled(reported: Iterable[admin.StalledGroup]) -> Iterator[tuple[s
     """Yield the group that has stalled for longest, if any, with its duration and a sentence about the others."""
     stalled = [each for each in reported if each.duration_ms > STALLED_MS_MAX]
     if stalled:
-        first, others = max(stalled, key=lambda each: each.duration_ms), len({each.group for each in stalled}) - 1
+        first = max(stalled, key=lambda each: each.duration_ms)
+        others = sorted({each.group for each in stalled} - {first.group})
         duration = duration_text(first.duration_ms // 1_000 * 1_000)
-        yield first.group, duration, f" Others like it: {others:,}." if others else ""
+        # A group that has been idle for months must not hide the former name of a service.
+        named = ", ".join(others[:NAMED_MAX]) + (" and more" if len(others) > NAMED_MAX else "")
+        yield first.group, duration, f" Others like it: {len(others):,}. See also {named}." if others else ""
 
 
 def _dead_letters(counts: Mapping[tuple[str, str], int] | None, cluster_view: Survey) -> Iterator[Finding]:

@@ -373,7 +373,7 @@ def test_stalled_groups_and_a_filling_disk_are_notices_beyond_the_thresholds_of_
     assert messages(301_500, 6 * 3_600_000 - 1) == [
         "The disk of n2 is filling: at the last hour's trend, it refuses writes in about 5h59m.",
         "Producer group shop has answered no checks for 5m1s.",
-        "Group bank has unfinished messages, and has had no consumer for 5m1s. Others like it: 1.",
+        "Group bank has unfinished messages, and has had no consumer for 5m1s. Others like it: 1. See also mail.",
     ]
 
 
