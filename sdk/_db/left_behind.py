@@ -55,6 +55,11 @@ class LeftBehind:
         self._last = found
         self._problems = problems
 
+    @property
+    def groups(self) -> list[str]:
+        """The other groups that had unfinished work at the last look."""
+        return list(self._last)
+
     def health(self) -> Health:
         """Return its part of the client's health, which affects neither probe. Thread-safe."""
         problems = self._problems

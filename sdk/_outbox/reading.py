@@ -134,11 +134,13 @@ def newest() -> Generator[Statement, Rows, int]:
     return number((yield Statement("SELECT MAX(row_id) FROM tallymq_outbox")).rows[0][0] or 0)
 
 
-def has_rows(group: str, up_to: int, holding: Collection[str] = ()) -> Generator[Statement, Rows, bool]:
-    """Return whether a row with an id of at most `up_to` still waits for the broker's confirmation."""
-    where = f"producer_group = ? AND refusal IS NULL AND row_id <= ? AND {not_held(holding)}"
+def has_rows(
+    group: str, up_to: int, holding: Collection[str] = (), since_ms: int = 0
+) -> Generator[Statement, Rows, bool]:
+    """Return whether a row that was written since a time, with an id of at most `up_to`, still waits for the broker."""
+    where = f"producer_group = ? AND refusal IS NULL AND row_id <= ? AND created_ms >= ? AND {not_held(holding)}"
     sql = f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1"
-    return bool((yield Statement(sql, [group, up_to, *holding])).rows)
+    return bool((yield Statement(sql, [group, up_to, since_ms, *holding])).rows)
 
 
 def has_stuck_rows(group: str, up_to: int, since_ms: int, holding: Collection[str]) -> Generator[Statement, Rows, bool]:

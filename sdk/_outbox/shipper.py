@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import enum
 import logging
+import math
 import time
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass
@@ -122,7 +123,9 @@ class Shipper:
         """True during the pause after a round that has succeeded and left nothing to ship."""
         self._has_written = False
         """Whether this client has written rows: at all, or from CLOSING on, since that phase began."""
-        self._writes = _Writes(unflushed_ms=now_ms())
+        self._opened_ms = now_ms()
+        self._opened_time = engine.loop.time()
+        self._writes = _Writes(unflushed_ms=self._opened_ms)
 
         self._rows_max = reading.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
@@ -197,14 +200,19 @@ class Shipper:
         writes.flushing = count
         since_ms = writes.unflushed_ms
         began_ms = now_ms()
+        # Older rows are not this client's, and may wait for long. The second time allows for a clock that went back.
+        opened_ms = min(self._opened_ms, began_ms - math.ceil(1_000 * (self._engine.loop.time() - self._opened_time)))
         try:
             async with asyncio.timeout_at(deadline):
-                up_to = await self._wait_for_rows()
+                up_to = await self._wait_for_rows(since_ms=opened_ms)
                 has_stuck_rows = await self._checker.run(
                     lambda _dialect: reading.has_stuck_rows(self._outbox.group, up_to, since_ms, self._holding)
                 )
         except Exception as error:  # noqa: BLE001 - no error may look like a failure of the caller's transaction
-            log.info("The outbox was not flushed: %s: %s", type(error).__name__, error)
+            # The process may end before `left_behind` can tell that nobody ships the other groups' rows.
+            others = ", ".join(self.left_behind.groups)
+            cause = f"; they may wait behind the rows of producer group {others}" if others else ""
+            log.warning("A flush has left messages in the outbox (%s)%s", type(error).__name__, cause)
             return False
         writes.flushed = max(writes.flushed, count)
         if has_stuck_rows:
@@ -255,14 +263,15 @@ class Shipper:
                 return True
         return False
 
-    async def _wait_for_rows(self, must_give_up: Callable[[], bool] = lambda: False) -> int:
+    async def _wait_for_rows(self, must_give_up: Callable[[], bool] = lambda: False, since_ms: int = 0) -> int:
         """Wait until the rows that exist now are sent or set aside, and return their highest id.
 
         Raises TimeoutError if it gives up, or a driver error.
         """
         self._schedule.wake_up.set()
         up_to = await self._checker.run(lambda _dialect: reading.newest())
-        while await self._checker.run(lambda _dialect: reading.has_rows(self._outbox.group, up_to, self._holding)):
+        group = self._outbox.group
+        while await self._checker.run(lambda _dialect: reading.has_rows(group, up_to, self._holding, since_ms)):
             if must_give_up():
                 raise TimeoutError
             await asyncio.sleep(2 * schedule.LINGER_POLL_S)

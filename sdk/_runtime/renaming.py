@@ -80,7 +80,8 @@ class RenameCheck:
         raise ConfigurationError(
             f"This database has applied messages of {spec.topic!r} as group {other!r}. The service's group "
             f"{spec.group!r} is new to the topic and would apply them again, so its consumer was not started.",
-            hint=f'Give the consumer group="{other}" to continue, or group="{spec.group}" if it does other work.',
+            hint=f'Give the consumer group="{other}" to continue, or group="{spec.group}" if it does other work. '
+            "After a rename, keep the client's own old group= too: see rule 6 in docs/rules.md.",
         )
 
     async def _started_topics(self, group: str, timeout_s: float) -> set[str]:

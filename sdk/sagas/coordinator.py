@@ -322,7 +322,8 @@ class Coordinator:
     def _describe_left_behind(self, group: str) -> str:
         return (
             f"Producer group {group} has unfinished sagas named {self.name} in this database, and none is moving. This "
-            f'client continues only those of {self.group}. If the service was renamed, give the client group="{group}".'
+            f"client continues only those of {self.group}. If the service was renamed, also run a process with "
+            f'group="{group}" until they have ended.'
         )
 
     def concerns(self, _message: Message) -> bool:

@@ -108,6 +108,19 @@ def test_it_leaves_the_outbox_free_for_the_next_process(place, path):
         assert ask(path, "SELECT until_ms FROM tallymq_relay WHERE producer_group = 'shop'") == [(0,)]
 
 
+def test_a_row_behind_a_former_name_fails_only_the_flush_of_its_own_process(place, path, caplog):
+    put(path, "former", ("transfers", "left", "blocked"))
+    with shop(place, path, mode="outbox", shutdown_timeout_s=BRIEF_S) as first:
+        spend(first, path, "transfers", "behind", "blocked")
+        named = "behind the rows of producer group former"
+        wait_for("a flush that names the former group", lambda: first.flush(BRIEF_S) or named in caplog.text)
+        assert not first.flush(BRIEF_S)
+    with shop(place, path, mode="outbox", shutdown_timeout_s=BRIEF_S) as second:
+        spend(second, path, "transfers", "free", "other")
+        assert second.flush(WAIT_S)
+    assert visible(place) == ["free"]
+
+
 def test_a_refused_row_fails_one_flush_and_no_later_one(place, path):
     with shop(place, path, mode="outbox") as tally:
         spend(tally, path, "misspelt", "refused")

@@ -275,7 +275,7 @@ def test_a_renamed_starter_names_the_sagas_of_its_old_group_until_they_end(world
         renamed.saga("order", [step("a")])
         renamed.start()
         (problem,) = wait_for("the problem", lambda: renamed.health().background_problems)
-        assert 'give the client group="shop"' in problem
+        assert 'also run a process with group="shop"' in problem
         assert problem in caplog.messages
         assert world.progress.state == "running"
 
