@@ -283,12 +283,9 @@ build/base-image/etc/pip.conf: tests/deployment/base_image.sh constraints.txt
 soak-packaging: .venv/installed build/kubernetes/bin/kube-apiserver build/base-image/etc/pip.conf
 	@$(PYTEST) -m needs_packaging tests/deployment
 
-build/packaging-tools/bin/helm:
-	@micromamba create -y -q -p '$(CURDIR)/build/packaging-tools' -c conda-forge kubernetes-helm docker-compose
-
 # Needs root, on Debian. In one process, so that one emulator runs at a time. build/hosts keeps the guests' disks.
 .PHONY: soak-hosts
-soak-hosts: .venv/installed build/base-image/etc/pip.conf build/kubernetes/bin/kube-apiserver build/packaging-tools/bin/helm
+soak-hosts: .venv/installed build/base-image/etc/pip.conf
 soak-hosts: ## The unit, the image and the chart in an emulated Debian, as root (ARGS="-k name" selects)
 	@hash qemu-system-x86_64 qemu-img mmdebstrap mke2fs buildah 2>/dev/null \
 		|| .ci/apt-install qemu-system-x86 qemu-utils mmdebstrap e2fsprogs buildah

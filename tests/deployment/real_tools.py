@@ -13,7 +13,8 @@ from tests.support.waiting import wait_for
 
 BUILD_S = 1_500
 RETRY_S = 1
-API_SERVER = "https://127.0.0.1:6443"
+API_ADDRESS = "10.76.0.1"
+API_SERVER = f"https://{API_ADDRESS}:6443"
 
 
 def attempt(*command, stdin=""):
@@ -57,19 +58,18 @@ def image(folder):
     assert "first-order" in run(*inside, "tallymq", "message", "tail", "orders")
 
 
-def start_api_server(folder):
-    os.environ["PATH"] = f"{ROOT}/build/kubernetes/bin:{os.environ['PATH']}"
+def start_api_server(folder, *more_options):
     os.environ["KUBECONFIG"] = str(folder / "config")
     os.environ["KUBECACHEDIR"] = str(folder / "cache")
     token = secrets.token_hex()
     Path("tokens.csv").write_text(f"{token},admin,1,system:masters\n")
     run("openssl", "genrsa", "-out", "accounts.key", "2048")
     # The server refuses to advertise a loopback address.
-    run("ip", "address", "add", "10.76.0.1/32", "dev", "lo")
+    run("ip", "address", "add", f"{API_ADDRESS}/32", "dev", "lo")
     options = {
         "etcd-servers": "http://127.0.0.1:2379",
-        "bind-address": "127.0.0.1",
-        "advertise-address": "10.76.0.1",
+        "bind-address": API_ADDRESS,
+        "advertise-address": API_ADDRESS,
         "cert-dir": folder,
         "token-auth-file": "tokens.csv",
         "service-account-key-file": "accounts.key",
@@ -78,7 +78,7 @@ def start_api_server(folder):
         "service-cluster-ip-range": "10.96.0.0/24",
     }
     start("etcd", "etcd")
-    start("api-server", "kube-apiserver", *(f"--{name}={value}" for name, value in options.items()))
+    start("api-server", "kube-apiserver", *(f"--{name}={value}" for name, value in options.items()), *more_options)
     run("kubectl", "config", "set-cluster", "test", "--server", API_SERVER, "--certificate-authority", "apiserver.crt")
     run("kubectl", "config", "set-credentials", "test", "--token", token)
     run("kubectl", "config", "set-context", "test", "--cluster", "test", "--user", "test", "--namespace", NAMESPACE)
@@ -89,6 +89,7 @@ def start_api_server(folder):
 
 
 def chart(folder):
+    os.environ["PATH"] = f"{ROOT}/build/kubernetes/bin:{os.environ['PATH']}"
     start_api_server(folder)
     run("kubectl", "create", "namespace", NAMESPACE)
     run("kubectl", "label", "namespace", NAMESPACE, "pod-security.kubernetes.io/warn=restricted")
