@@ -79,7 +79,8 @@ nodes:
     requests: {cpu: 1, memory: 2Gi}
   # Never put two pods on one machine. Turn it off for a test cluster with fewer machines than pods.
   onePerMachine: true
-  # Time for a restarted pod to catch up before a rollout or an eviction stops the next.
+  # Time for a restarted pod to catch up before a rollout or an eviction stops the next. Keep it at least as long as
+  # the cluster's DNS caches a pod's old address.
   readyAfterSeconds: 30
   # Keep it 40 s above drain_ms_max.
   terminationGracePeriodSeconds: 60
