@@ -4,6 +4,9 @@ FROM python:3.14-slim-bookworm AS build
 ARG EXTRAS=server,psycopg,pymysql
 WORKDIR /src
 COPY . .
+# With this variable, bytecode records its source's hash instead of its time. buildah rounds the times of copied files,
+# which would make part of the bytecode stale.
+ENV SOURCE_DATE_EPOCH=315532800
 RUN python3 -m venv /opt/tallymq \
     && /opt/tallymq/bin/pip install --no-cache-dir --constraint constraints.txt ".[${EXTRAS}]"
 
