@@ -274,13 +274,13 @@ build/kubernetes/bin/kube-apiserver:
 
 # The script writes this file last.
 build/base-image/etc/pip.conf: tests/deployment/base_image.sh constraints.txt
-	@hash buildah debootstrap || apt-get install -y -qq --no-install-recommends buildah debootstrap
+	@hash debootstrap 2>/dev/null || .ci/apt-install debootstrap
 	@rm -rf build/base-image
 	@tests/deployment/base_image.sh build/base-image
 
 # Needs root, on Debian.
 .PHONY: soak-packaging
-soak-packaging: .venv/installed build/kubernetes/bin/kube-apiserver build/base-image/etc/pip.conf
+soak-packaging: .venv/installed build/kubernetes/bin/kube-apiserver
 	@$(PYTEST) -m needs_packaging tests/deployment
 
 # Needs root, on Debian. In one process, so that one emulator runs at a time. build/hosts keeps the guests' disks.

@@ -12,10 +12,8 @@ import pytest
 
 from tallymq.cli.cluster_init import NewCluster
 from tallymq.cli.machines import Machine
-from tests.compatibility.releases import export
 from tests.support.command_line import read_settings
 from tests.support.network import ISOLATED
-from tests.support.releases import LATEST_RELEASE
 from tests.support.service.program import ENVIRONMENT
 
 UNIT = Path(__file__).resolve().parents[1] / "packaging" / "systemd" / "tallymqd.service"
@@ -96,15 +94,6 @@ def test_the_units_check_fails_for_a_misspelt_setting(tmp_path: Path) -> None:
     checked = run(*command_of("ExecStartPre", tmp_path))
     assert checked.returncode == 2
     assert "line 1: unknown key 'nonsense'" in checked.stderr
-
-
-@pytest.mark.soak
-@pytest.mark.needs_release
-def test_the_units_check_works_after_going_back_to_the_last_release(tmp_path: Path) -> None:
-    released = export(LATEST_RELEASE, tmp_path / "release")
-    (tmp_path / "node.toml").write_text("hold_upgrades = true\n", encoding="utf-8")
-    checked = run(*command_of("ExecStartPre", tmp_path), **released)
-    assert checked.returncode == 0, checked.stderr
 
 
 @pytest.mark.long

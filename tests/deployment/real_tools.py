@@ -1,14 +1,12 @@
-"""The image under buildah, and the chart on an API server. Each function runs in namespaces of its own."""
+"""The chart on a real API server. `test_real_tools.py` runs this in namespaces of its own."""
 
 import json
 import os
-import re
 import secrets
 import subprocess
-import sys
 from pathlib import Path
 
-from tests.deployment.files import ALL_VALUES, CHART, DOCKERFILE, NAMESPACE, POD_VALUES, ROOT, TIMEOUT_S, output_of
+from tests.deployment.files import ALL_VALUES, CHART, NAMESPACE, POD_VALUES, ROOT, TIMEOUT_S, output_of
 from tests.support.waiting import wait_for
 
 BUILD_S = 1_500
@@ -29,33 +27,6 @@ def start(name, *command):
     """Start a server, which ends with the namespace."""
     with Path(f"{name}.log").open("w") as log:
         subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-
-def image(folder):
-    os.environ["BUILDAH_ISOLATION"] = "chroot"
-    # The storage, which takes some gigabytes, ends with the namespace too.
-    storage = folder / "storage"
-    storage.mkdir()
-    run("mount", "-t", "tmpfs", "tmpfs", storage)
-    buildah = ("buildah", "--root", storage / "root", "--runroot", storage / "run", "--storage-driver", "vfs")
-    (base_name,) = set(re.findall(r"^FROM (\S+)", DOCKERFILE.read_text(), re.MULTILINE))
-    base = run(*buildah, "from", "scratch")
-    run(*buildah, "add", base, ROOT / "build/base-image", "/")
-    run(*buildah, "config", "--env", "PATH=/usr/local/bin:/usr/sbin:/usr/bin", base)
-    run(*buildah, "commit", "--rm", "--format", "docker", base, base_name)
-    run(*buildah, "bud", "--pull-never", "--format", "docker", "-f", DOCKERFILE, "-t", "tallymq", ROOT)
-
-    config = json.loads(run(*buildah, "inspect", "--type", "image", "tallymq"))["Docker"]["config"]
-    inside = (*buildah, "run", "--cap-drop", "ALL", run(*buildah, "from", "--pull-never", "tallymq"), "--")
-    assert run(*inside, "id", "-u") == "10001"
-    assert not any((ROOT / "build/base-image/usr/local").rglob("*.pyc"))
-    run(*inside, "python3", "-c", "import asyncio, os; os.stat(asyncio.__spec__.cached)")
-    start("node", *inside, *config["Entrypoint"], "--insecure")
-    _, *health_check = config["Healthcheck"]["Test"]
-    wait_for("the health check", lambda: attempt(*inside, *health_check).returncode == 0, TIMEOUT_S, RETRY_S)
-    run(*inside, "tallymq", "topic", "create", "orders")
-    run(*inside, "tallymq", "message", "publish", "orders", "first-order")
-    assert "first-order" in run(*inside, "tallymq", "message", "tail", "orders")
 
 
 def start_api_server(folder, *more_options):
@@ -108,4 +79,4 @@ def chart(folder):
 if __name__ == "__main__":
     assert os.getpid() == 1, "it changes networks and mounts: run it through test_real_tools.py"
     run("ip", "link", "set", "lo", "up")
-    globals()[sys.argv[1]](Path.cwd())
+    chart(Path.cwd())

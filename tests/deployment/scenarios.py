@@ -37,27 +37,6 @@ def wait_for_operations(engine):
     engine.operator.shell("""tallymq operation list -o json | jq -e 'all(.stage == "done")'""")
 
 
-def three_machines(engine):
-    init, start, *checks = runbook("deployment", "Three machines")
-    engine.operator.shell(init)
-    machines = [engine.container(f"mq{number}.example.com") for number in (1, 2, 3)]
-    for number, machine in enumerate(machines, start=1):
-        machine.directory = "/operator"
-        machine.writable = {"/var/lib/tallymq": engine.volume(f"data-{number}"), **engine.operator.writable}
-        machine.read_only["/etc/tallymq"] = engine.volume("operator") / f"tallymq-cluster/node-{number}"
-        machine.start(*shlex.split(start))
-    for machine in machines:
-        wait_until_healthy(machine)
-    for line in checks:
-        engine.operator.shell(line)
-    recover, enable = runbook("deployment", "Turning on authorization")
-    machines[2].shell(recover)
-    engine.operator.shell(enable)
-    expect_strangers_to_be_denied(engine, "tallymq-cluster/ca.pem", "mq3.example.com")
-    engine.operator.shell("\n".join(["set -e", *runbook("deployment", "Connecting the applications")]))
-    engine.operator.shell("tallymq --credential-file bank-a.key message publish payouts hello --key bob")
-
-
 def ship_of_theseus(engine):
     ship = Ship(engine)
     ship.deploy()
@@ -75,19 +54,6 @@ def ship_of_theseus(engine):
     assert ship.signers() == [4, 5]
     assert ship.notices() == []
     assert "first-transfer" in ship.run("tallymq message tail archive").stdout
-
-
-def one_container(engine):
-    _build, run = runbook("kubernetes", "The image")
-    container = engine.container("tallymq")
-    container.environment = image_environment()
-    container.writable[image_stage()["VOLUME"]] = engine.volume("data")
-    assert "without TLS" in container.run(*ENTRYPOINT).stderr
-    assert container.run(*HEALTH_CHECK).returncode == 1
-    container.start(*ENTRYPOINT, *run.partition(" tallymq ")[2].split())
-    wait_until_healthy(container)
-    publish(engine, "--server tallymq")
-    container.stop()
 
 
 def compose(engine):

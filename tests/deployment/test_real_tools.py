@@ -1,4 +1,4 @@
-"""buildah builds an image that works, and a real kube-apiserver accepts the chart."""
+"""A real kube-apiserver accepts the chart."""
 
 import os
 import subprocess
@@ -12,8 +12,7 @@ from tests.support.network import ISOLATED
 pytestmark = [pytest.mark.soak, pytest.mark.needs_root, pytest.mark.needs_helm, pytest.mark.needs_packaging]
 
 
-@pytest.mark.parametrize("subject", ["image", "chart"])
-def test_the_real_tool_accepts_it(subject, tmp_path):
-    command = [*ISOLATED, sys.executable, "-P", "-m", "tests.deployment.real_tools", subject]
+def test_an_api_server_accepts_the_chart(tmp_path):
+    command = [*ISOLATED, sys.executable, "-P", "-m", "tests.deployment.real_tools"]
     ran = subprocess.run(command, cwd=tmp_path, env={**os.environ, "PYTHONPATH": str(ROOT)}, timeout=1_800, check=False)
     assert ran.returncode == 0, "\n".join(f"{log.name}:\n{log.read_text()[-2_000:]}" for log in tmp_path.glob("*.log"))

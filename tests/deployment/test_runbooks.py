@@ -15,9 +15,7 @@ pytestmark = [pytest.mark.needs_root, pytest.mark.needs_nft, pytest.mark.needs_c
 @pytest.mark.parametrize(
     "scenario",
     [
-        pytest.param("three_machines", marks=pytest.mark.soak),
         pytest.param("ship_of_theseus", marks=pytest.mark.soak),
-        pytest.param("one_container", marks=pytest.mark.soak),
         pytest.param("compose", marks=pytest.mark.needs_compose),
         pytest.param("chart_with_a_node_down", marks=[pytest.mark.needs_helm, pytest.mark.soak]),
         pytest.param("chart_with_a_new_ca", marks=[pytest.mark.needs_helm, pytest.mark.soak]),

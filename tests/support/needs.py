@@ -67,9 +67,8 @@ def missing_rclone() -> str | None:
 
 
 def missing_packaging() -> str | None:
-    """Check for buildah, a base image and an API server."""
-    files = ("build/base-image/etc/pip.conf", "build/kubernetes/bin/kube-apiserver")
-    found = find_program("buildah") and all((ROOT / name).exists() for name in files)
+    """Check for a Kubernetes API server."""
+    found = (ROOT / "build/kubernetes/bin/kube-apiserver").exists()
     return None if found else "needs `make soak PARTS=packaging`"
 
 
