@@ -9,6 +9,8 @@ pytestmark = [pytest.mark.soak, pytest.mark.needs_qemu]
 SETTINGS = "/etc/tallymq/node.toml"
 MISSPELT = 'check_after = "10s"\n'
 JOURNAL = "journalctl --boot --unit tallymqd --output cat"
+# Prolongs the moment in which the program has no signal handlers yet.
+SLOW_START = '#!/bin/sh\nsleep 3\nexec /opt/tallymq/bin/tallymqd "$@"\n'
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +58,16 @@ def test_a_misspelt_setting_fails_the_restart_and_the_node_returns_once_it_is_co
 def test_a_reload_right_after_the_start_leaves_a_node_that_serves(machine):
     machine.run("systemctl start tallymqd; systemctl reload tallymqd")
     wait_until_serving(machine)
+    assert unit_property(machine, "ActiveState") == "active"
+
+
+def test_systemd_restarts_a_node_that_a_reload_ends_before_python_has_started(machine):
+    machine.run("mkdir -p /opt/slow/bin; install /dev/null /opt/slow/bin/tallymqd")
+    machine.write("/opt/slow/bin/tallymqd", SLOW_START)
+    use_programs(machine, "/opt/slow")
+    machine.run("systemctl start tallymqd; systemctl reload tallymqd")
+    wait_until_serving(machine)
+    assert unit_property(machine, "NRestarts") == "1"
 
 
 def test_a_reload_during_the_imports_is_ignored_and_a_stop_is_clean(machine):
