@@ -7,6 +7,7 @@ import pytest
 
 from tests.deployment.files import runbook
 from tests.hosts.host import CURL, publish, receive, wait_until_serving
+from tests.hosts.product import BASE_IMAGE
 from tests.hosts.transfers import transfers
 
 pytestmark = [pytest.mark.soak, pytest.mark.needs_qemu]
@@ -65,7 +66,8 @@ def test_the_memory_alarm_follows_the_containers_limit(docker):
 
 
 def test_the_image_compiles_no_module_when_it_starts(docker):
-    # With -v, Python names the file from which each module's code comes, and quotes the names of bytecode files.
+    assert not any((BASE_IMAGE / "usr/local").rglob("*.pyc")), "the real base image has no bytecode"
+    # In verbose mode, Python names the file of each module's code, and quotes the names of bytecode files.
     docker.run("docker run --env PYTHONVERBOSE=1 tallymq --insecure --check 2>imports.log")
     sources = docker.run("grep '^# code object from' imports.log").splitlines()
     assert [line for line in sources if not line.endswith(".pyc'")] == []
