@@ -68,7 +68,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [tests, python314, faults, mutants, fuzz, simulator, chaos, product, mysql, newest, packaging]
+        part: [tests, python314, faults, mutants, fuzz, simulator, chaos, product, mysql, newest, packaging, hosts]
     container: *debian
     env:
       LANG: C.UTF-8
