@@ -105,12 +105,15 @@ class Client:
         )
         return (await self.call("ForwardMessageToDeadLetterQueue", request)).status.code
 
-    async def telemetry(self, **settings):
-        """Open the stream, and return it with the answer to these settings."""
+    def open_telemetry(self):
         call = self._channel.stream_stream(
             f"/{SERVICE}/Telemetry", pb.TelemetryCommand.SerializeToString, pb.TelemetryCommand.FromString
         )
-        stream = call(metadata=self._metadata, timeout=SECONDS)
+        return call(metadata=self._metadata, timeout=SECONDS)
+
+    async def telemetry(self, **settings):
+        """Open the stream, and return it with the answer to these settings."""
+        stream = self.open_telemetry()
         await stream.write(pb.TelemetryCommand(settings=pb.Settings(request_timeout=duration(8_000), **settings)))
         return stream, await stream.read()
 

@@ -103,8 +103,9 @@ async def test_every_method_needs_its_grant(node, admin):
 
 async def test_a_client_without_a_credential_cannot_hold_a_telemetry_stream(node, client):
     await Users(node).enforce()
-    stream, answer = await client.telemetry(client_type=pb.PRODUCER, publishing={})
-    assert answer.status.code == pb.UNAUTHORIZED
+    # The node ends the stream before it reads, and gRPC fails a write that comes too late.
+    stream = client.open_telemetry()
+    assert (await stream.read()).status.code == pb.UNAUTHORIZED
     assert await stream.read() is grpc.aio.EOF
 
 
