@@ -133,7 +133,8 @@ async def test_a_node_reclaims_the_space_of_a_removed_replica(tmp_path: Path) ->
         for number in range(count):
             await publish(await cluster.led(1), number, 300_000)
         host = cluster.hosts["n2"]
-        await until(lambda: host.shards[1].applied_index == host.shards[1].last_index, "n2 to have it all")
+        last_index = max(each.shards[1].last_index for each in cluster.hosts.values())
+        await until(lambda: host.shards[1].applied_index >= last_index, "n2 to have it all")
         assert host.log_bytes > count * 300_000
         await cluster.reach_each({1: ("n1", "n3", "n4")})
         await until(lambda: host.log_bytes < 4 * mib, "the segments to be deleted")
