@@ -15,7 +15,7 @@ import logging
 from collections.abc import Generator, Mapping, Sequence
 from typing import Protocol
 
-from tallymq._base.records import Outgoing, has_outbox_header, message_id_bytes, queue_of_key, with_outbox_header
+from tallymq._base.records import Outgoing, has_outbox_header, queue_of_key, with_outbox_header
 from tallymq._base.tasks import complete_all
 from tallymq._db import lineage
 from tallymq._db.checker import Checker
@@ -28,9 +28,9 @@ from tallymq._outbox.rows import Row, begin_watched, chunks
 from tallymq._outbox.shipping import Failure
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
+from tallymq._produce.lookup import get_transaction
 from tallymq._transactions.cross_shard import CrossShardPreparer
 from tallymq._transactions.markers import MarkerCleaner, handle_of
-from tallymq._transport.channel import ADMIN
 from tallymq._transport.errors import UNAUTHENTICATED
 from tallymq.exceptions import (
     AlreadyCommitted,
@@ -245,13 +245,12 @@ class HalfShipper:
             self._left_until.clear()
 
     async def _settle_one(self, identity: str) -> None:
-        request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
-        reply = await self._engine.cluster.call(ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_S)
-        if reply.transaction.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
+        found = await get_transaction(self._engine.cluster, identity, ASK_S)
+        if found.state == admin_pb2.TRANSACTION_STATE_COMMITTED:
             # Do not send the commit again. It might be rejected if the original shipper had another certificate.
             self._cleaner.confirmed(identity)
         else:
-            await self._decide(handle_of(reply.transaction, identity))
+            await self._decide(handle_of(found, identity))
 
     async def _set_aside(self, numbers: Sequence[int], error: TallyError, identity: str = "") -> None:
         await self._checker.run_in_time(lambda dialect: rows.set_aside(dialect, numbers, error.name, identity))

@@ -11,5 +11,6 @@ A message takes this path. Start with `engine`.
 - `answers` gives each caller its part of the reply.
 - `claims` keeps checks away from the half messages that this process will decide, and `late_rollback` rolls them back
   after the client has closed.
-- `undecided` follows the decisions that no caller waits for, so that a flush can.
+- `undecided` follows the decisions that no caller waits for, so that a flush can. `lookup` asks the broker about one
+  transaction.
 """

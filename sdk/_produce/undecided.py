@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -10,10 +11,9 @@ from functools import partial
 from typing import Any
 
 from tallymq._base.backoff import backoff_s
-from tallymq._base.records import message_id_bytes
 from tallymq._produce.batcher import HalfHandle
+from tallymq._produce.lookup import get_transaction
 from tallymq._transport.access import ClusterAccess
-from tallymq._transport.channel import ADMIN
 from tallymq.exceptions import AlreadyDecided, HandleExpired, TallyError, UnknownTransaction
 from tallymq.proto import admin_pb2
 
@@ -105,16 +105,9 @@ class Undecided:
 
     async def _ask(self, identity: str, deadline: float) -> bool:
         """Return whether a check has decided a half message, and forget it if so. Raises TallyError."""
-        request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
-        timeout_s = deadline - self._cluster.loop.time()
-        try:
-            reply = await self._cluster.call(
-                ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, timeout_s
-            )
-        except UnknownTransaction:
-            pass
-        else:
-            if reply.transaction.state == admin_pb2.TRANSACTION_STATE_IN_DOUBT:
+        with contextlib.suppress(UnknownTransaction):
+            found = await get_transaction(self._cluster, identity, deadline - self._cluster.loop.time())
+            if found.state == admin_pb2.TRANSACTION_STATE_IN_DOUBT:
                 return False
         self._left.pop(identity, None)
         return True

@@ -16,13 +16,12 @@ from functools import partial
 from typing import Any
 
 from tallymq._base.failure_streak import FailureStreak
-from tallymq._base.records import message_id_bytes
 from tallymq._base.tasks import stop_tasks
 from tallymq._db import steps, txn_table
 from tallymq._db.checker import Checker
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.engine import Engine
-from tallymq._transport.channel import ADMIN
+from tallymq._produce.lookup import get_transaction
 from tallymq.databases.schema import IDS_MAX
 from tallymq.exceptions import AlreadyRolledBack, TallyError, UnknownTransaction
 from tallymq.proto import admin_pb2
@@ -146,14 +145,10 @@ class MarkerCleaner:
             log.info("Old markers cannot be read now: %s: %s", type(error).__name__, error)
 
     async def _ask(self, checker: Checker, identity: str) -> None:
-        request = admin_pb2.GetTransactionRequest(transaction_id=message_id_bytes(identity))
         try:
-            reply = await self._engine.cluster.call(
-                ADMIN + "GetTransaction", request, admin_pb2.GetTransactionReply, ASK_TIMEOUT_S
-            )
+            found = await get_transaction(self._engine.cluster, identity, ASK_TIMEOUT_S)
         except UnknownTransaction:
             return
-        found = reply.transaction
         if found.producer_group != self._engine.settings.group:
             # Another producer group shares the database and cleans up its own markers.
             return
