@@ -143,12 +143,15 @@ def has_rows(
     return bool((yield Statement(sql, [group, up_to, since_ms, *holding])).rows)
 
 
-def has_stuck_rows(group: str, up_to: int, since_ms: int, holding: Collection[str]) -> Generator[Statement, Rows, bool]:
-    """Return whether a row that was written since a time, with an id of at most `up_to`, is rejected or behind one."""
+def newest_stuck(group: str, up_to: int, since_ms: int, holding: Collection[str]) -> Generator[Statement, Rows, int]:
+    """Return the highest id up to `up_to` of a row that was written since a time, and is rejected or behind one.
+
+    Return 0 if there is none.
+    """
     is_stuck = f"(refusal IS NOT NULL OR NOT ({not_held(holding)}))"
     where = f"producer_group = ? AND row_id <= ? AND created_ms >= ? AND {is_stuck}"
-    sql = f"SELECT row_id FROM tallymq_outbox WHERE {where} LIMIT 1"
-    return bool((yield Statement(sql, [group, up_to, since_ms, *holding])).rows)
+    found = yield Statement(f"SELECT MAX(row_id) FROM tallymq_outbox WHERE {where}", [group, up_to, since_ms, *holding])
+    return number(found.rows[0][0] or 0)
 
 
 def not_held(holding: Collection[str]) -> str:

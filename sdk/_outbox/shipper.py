@@ -88,13 +88,13 @@ class Phase(enum.Enum):
 class _Writes:
     """Counts the client's reports of new rows, so that a flush without any needs no query."""
 
-    unflushed_ms: int
-    """Rows from before this time are older than the client, or a flush has reported that some of them were refused."""
     reported: int = 0
     flushing: int = 0
     """The count at which the latest flush began."""
     flushed: int = 0
     """The count up to which the rows have left, or were set aside."""
+    stuck_id: int = 0
+    """The highest id of a refused row that a flush has reported."""
 
 
 class Shipper:
@@ -125,7 +125,7 @@ class Shipper:
         """Whether this client has written rows: at all, or from CLOSING on, since that phase began."""
         self._opened_ms = now_ms()
         self._opened_time = engine.loop.time()
-        self._writes = _Writes(unflushed_ms=self._opened_ms)
+        self._writes = _Writes()
 
         self._rows_max = reading.ROWS_MAX
         """The shipment size. It is halved after a rejection, to isolate the offending row."""
@@ -198,15 +198,14 @@ class Shipper:
         writes = self._writes
         count = writes.reported
         writes.flushing = count
-        since_ms = writes.unflushed_ms
-        began_ms = now_ms()
+        reported_id = writes.stuck_id
         # Older rows are not this client's, and may wait for long. The second time allows for a clock that went back.
-        opened_ms = min(self._opened_ms, began_ms - math.ceil(1_000 * (self._engine.loop.time() - self._opened_time)))
+        opened_ms = min(self._opened_ms, now_ms() - math.ceil(1_000 * (self._engine.loop.time() - self._opened_time)))
         try:
             async with asyncio.timeout_at(deadline):
                 up_to = await self._wait_for_rows(since_ms=opened_ms)
-                has_stuck_rows = await self._checker.run(
-                    lambda _dialect: reading.has_stuck_rows(self._outbox.group, up_to, since_ms, self._holding)
+                stuck_id = await self._checker.run(
+                    lambda _dialect: reading.newest_stuck(self._outbox.group, up_to, self._opened_ms, self._holding)
                 )
         except Exception as error:  # noqa: BLE001 - no error may look like a failure of the caller's transaction
             # The process may end before `left_behind` can tell that nobody ships the other groups' rows.
@@ -215,14 +214,12 @@ class Shipper:
             log.warning("A flush has left messages in the outbox (%s)%s", type(error).__name__, cause)
             return False
         writes.flushed = max(writes.flushed, count)
-        if has_stuck_rows:
-            # Only then, because a transaction that is still open may have written its rows before this time.
-            writes.unflushed_ms = max(writes.unflushed_ms, began_ms)
+        writes.stuck_id = max(writes.stuck_id, stuck_id)
         # The process may be frozen or ended next. The next one to commit a row would then wait for the lease to expire.
         with contextlib.suppress(Exception):
             async with asyncio.timeout_at(deadline), self._stepping:
                 await self._lease.leave()
-        return not has_stuck_rows
+        return stuck_id <= reported_id
 
     async def close(self, deadline: float) -> None:
         """Stop and release the lease. The next shipper completes an interrupted shipment.

@@ -12,7 +12,7 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
 from tallymq import AsyncTally, ConfigurationError, Tally
-from tallymq._outbox import rows
+from tallymq._outbox import rows, shipper
 from tallymq.memory import SimulatedCrash
 from tests.support.faulty_broker import FaultyBroker
 from tests.support.sdk.banks import ask
@@ -121,7 +121,12 @@ def test_a_row_behind_a_former_name_fails_only_the_flush_of_its_own_process(plac
     assert visible(place) == ["free"]
 
 
-def test_a_refused_row_fails_one_flush_and_no_later_one(place, path):
+@pytest.mark.parametrize("is_one_millisecond", [False, True])
+def test_a_refused_row_fails_one_flush_and_no_later_one(place, path, monkeypatch, is_one_millisecond):
+    if is_one_millisecond:
+        time_ms = rows.now_ms()
+        for module in (rows, shipper):
+            monkeypatch.setattr(module, "now_ms", lambda: time_ms)
     with shop(place, path, mode="outbox") as tally:
         spend(tally, path, "misspelt", "refused")
         assert not tally.flush(WAIT_S)
@@ -160,7 +165,7 @@ def test_a_slow_transaction_that_commits_at_the_last_moment_does_not_fail_it(pla
         db.execute("UPDATE tallymq_outbox SET row_id = 100, refusal = 'X'")
 
     def commit_slow(sql):
-        if "created_ms >=" in sql and not slow:
+        if "refusal IS NOT NULL" in sql and "created_ms >=" in sql and not slow:
             slow.append(sql)
             put(path, "shop", ("transfers", "slow", ""))
             # It took its id before the flushed transaction did.
