@@ -23,7 +23,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.health import CLOSED, NOT_STARTED
-from tallymq._runtime.immediate import CANCELS, PUBLISHES, warn_in_transaction
+from tallymq._runtime.immediate import CANCEL_HINT, PUBLISH_HINT, refuse_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.runtime import Runtime
 from tallymq._runtime.sending import Savepoint, UnitOfWork
@@ -199,7 +199,7 @@ class AsyncTally(Registry):
         if (sent := self._queue_or_encode(session, topic, body, request_id, timeout_s, options)) is None:
             return Done()
         if not immediate:
-            warn_in_transaction(PUBLISHES, topic)
+            refuse_in_transaction("publish(topic, body)", PUBLISH_HINT)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
     async def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
@@ -223,7 +223,7 @@ class AsyncTally(Registry):
             reminder = await tally.publish("reminders", "Pay the invoice", delay=timedelta(days=30))
             await tally.cancel(reminder.id)
         """
-        warn_in_transaction(CANCELS)
+        refuse_in_transaction("cancel()", CANCEL_HINT)
         return await self.admin.cancel_message(message_id, timeout_s=timeout_s)
 
     async def prepare(

@@ -20,7 +20,7 @@ from tallymq._produce.claims import Claim
 from tallymq._runtime import flows
 from tallymq._runtime.handles import BaseHalf, BaseTransaction
 from tallymq._runtime.host import Host
-from tallymq._runtime.immediate import CANCELS, PUBLISHES, warn_in_transaction
+from tallymq._runtime.immediate import CANCEL_HINT, PUBLISH_HINT, refuse_in_transaction
 from tallymq._runtime.registry import Registry
 from tallymq._runtime.sending import Savepoint, UnitOfWork
 from tallymq._runtime.signals import is_cancelled, on_sigterm
@@ -253,7 +253,7 @@ class Tally(Registry):
         if (sent := self._queue_or_encode(session, topic, body, request_id, timeout_s, options)) is None:
             return None
         if not immediate:
-            warn_in_transaction(PUBLISHES, topic)
+            refuse_in_transaction("publish(topic, body)", PUBLISH_HINT)
         return self._drive(flows.publish(sent, self._timeout(timeout_s)))
 
     def cancel(self, message_id: str, *, timeout_s: float | None = None) -> bool:
@@ -277,7 +277,7 @@ class Tally(Registry):
             reminder = tally.publish("reminders", "Pay the invoice", delay=timedelta(days=30))
             tally.cancel(reminder.id)
         """
-        warn_in_transaction(CANCELS)
+        refuse_in_transaction("cancel()", CANCEL_HINT)
         return self.admin.cancel_message(message_id, timeout_s=timeout_s)
 
     def prepare(

@@ -182,11 +182,11 @@ class Broker:
         self, topic: str, body: bytes, options: MessageOptions, timeout_s: float | None, *, is_broadcast: bool
     ) -> None:
         try:
-            self.client().publish(topic, body, timeout_s=timeout_s, **options)
+            self.client().publish(topic, body, immediate=True, timeout_s=timeout_s, **options)
         except UnknownTopic:
             self.topics.forget(topic)
             self.topics.ensure(topic, is_broadcast=is_broadcast, timeout_s=timeout_s)
-            self.client().publish(topic, body, timeout_s=timeout_s, **options)
+            self.client().publish(topic, body, immediate=True, timeout_s=timeout_s, **options)
 
     def _publish_later(self, topic: str, body: bytes) -> None:
         notice_fork()

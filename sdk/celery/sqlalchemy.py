@@ -185,9 +185,8 @@ class Sessions:
             context.run(lambda: self._tally.publish(session, topic, body, timeout_s=timeout_s, **options))
 
         candidates, default = self._choices()
-        task = _Unassigned(
-            candidates, default, publish, lambda: self._tally.publish(topic, body, timeout_s=timeout_s, **options)
-        )
+        send = functools.partial(self._tally.publish, topic, body, immediate=True, timeout_s=timeout_s, **options)
+        task = _Unassigned(candidates, default, publish, send)
         session = default.session()
         assert session is not None
         # A task does not overtake those that wait for their session to be chosen.

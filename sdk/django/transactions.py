@@ -339,7 +339,7 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         if not connection.get_autocommit():
             raise ConfigurationError("publish() cannot tell when a transaction that is managed by hand ends.")
         require_no_other_block(connection)
-        client.publish(topic, body, timeout_s=timeout_s, **options)
+        client.publish(topic, body, immediate=True, timeout_s=timeout_s, **options)
         return
     try:
         sent = client.settings.outgoing(topic, body, options)
@@ -386,7 +386,7 @@ def require_no_other_block(connection: BaseDatabaseWrapper) -> None:
                 f"A transaction is open on the database {other.alias!r}, but messages go out with those of "
                 f"{connection.alias!r}: this message would be visible at once, even after a rollback.",
                 hint='Set settings.TALLYMQ["DATABASE"] to the database that the message is about, or call '
-                "tally().publish().",
+                "tally().publish(..., immediate=True).",
             )
 
 
