@@ -23,7 +23,7 @@ from tallymq._base.flows import Flow
 from tallymq._base.records import Outgoing
 from tallymq._db.guard.intercept import Stop
 from tallymq._db.guard.savepoints import Savepoints
-from tallymq._db.guard.swallowed import FailedPublish, drop_failures
+from tallymq._db.guard.swallowed import FailedPublish, require_no_failure
 from tallymq._db.patches import sqlalchemy_is_busy, sqlalchemy_is_flushing
 from tallymq._runtime import sending
 from tallymq._runtime.open_transactions import OpenTransactions
@@ -106,10 +106,6 @@ class _Pending:
     def __post_init__(self) -> None:
         self.savepoints = Savepoints.over(self.messages)
 
-    def report_failures(self) -> None:
-        for failure in drop_failures(self.messages):
-            failure.report()
-
     def report_dropped(self) -> None:
         if not self.is_outcome_known:
             self.is_outcome_known = True
@@ -181,13 +177,12 @@ class Binding:
         self._queue(session, pending, _Published(tracing.created(outgoing), timeout_s, publishing_site()))
 
     def add_failure(self, given: object, failure: FailedPublish) -> None:
-        """Have the session's commit report a failed publish."""
+        """Keep the session from committing, unless a rollback withdraws the failure."""
         session = _plain(given)
         if _AUTOCOMMIT not in session.info:
             pending = self.pending_of(session)
-            if pending.is_collected and _is_ending(pending.root):
-                failure.report()
-            else:
+            # After COMMIT there is nothing left to refuse.
+            if pending.root.is_active:
                 self._queue(session, pending, failure)
 
     def _queue(self, session: Session, pending: _Pending, message: _Published | FailedPublish) -> None:
@@ -255,7 +250,7 @@ class Binding:
         pending.is_outcome_known = True
         sending.require_awaited(pending.unawaited_starts)
         pending.is_collected = False
-        pending.report_failures()
+        require_no_failure(pending.messages)
         if pending.messages:
             # SQLAlchemy would release these savepoints now anyway. Iterate a snapshot: a listener may open a new one
             # for each that ends.
@@ -275,7 +270,7 @@ class Binding:
 
     def _store(self, session: Session, pending: _Pending) -> None:
         """Store the messages published since the last call. A retried commit does not store the earlier ones again."""
-        pending.report_failures()
+        require_no_failure(pending.messages)
         if not pending.messages:
             return
         self._require_one_database(session)

@@ -10,7 +10,7 @@ from django.db import connections
 
 from tallymq._base import flows
 from tallymq.django.client import alias, tally
-from tallymq.django.transactions import send_with
+from tallymq.django.transactions import publishing, send_with
 from tallymq.exceptions import ConfigurationError
 from tallymq.sagas.definition import BaseSaga, SagaOptions
 from tallymq.sagas.progress import Step
@@ -43,8 +43,9 @@ class DjangoSaga(BaseSaga):
         connection = connections[alias()]
         if not connection.in_atomic_block:
             raise ConfigurationError("A saga starts in a transaction.", hint="Call start() inside atomic().")
-        new = self._coordinator.new(body, id, options)
-        return flows.run(self._coordinator.start(connection, new, partial(send_with, connection)))
+        with publishing(connection):
+            new = self._coordinator.new(body, id, options)
+            return flows.run(self._coordinator.start(connection, new, partial(send_with, connection)))
 
 
 def saga(

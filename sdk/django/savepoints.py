@@ -10,10 +10,12 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from tallymq._db.guard import guard_of
 from tallymq._db.guard.control import Kind, ending_in, parts_of
 from tallymq._db.guard.savepoints import Savepoints
+from tallymq._db.guard.swallowed import require_no_failure
 from tallymq._db.guard.undone import early_end
 from tallymq.databases.schema import DIALECTS
 from tallymq.django.client import is_guarded
 from tallymq.django.undone import Stored
+from tallymq.exceptions import ConfigurationError
 
 
 class Withdrawable:
@@ -56,6 +58,13 @@ class Watcher:
 
     def _commit(self) -> None:
         """Replace the connection's commit(). Django skips the on_commit callbacks that follow an interruption."""
+        try:
+            if not self._connection.in_atomic_block:
+                require_no_failure(each for _savepoints, each, *_ in self._connection.run_on_commit)
+        except ConfigurationError:
+            # Django rolls back only after its own errors.
+            self._roll_back()
+            raise
         try:
             type(self._connection).commit(self._connection)
         finally:

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import logging
 import sys
-from collections.abc import Callable
-from contextlib import ContextDecorator
+from collections.abc import Callable, Iterator
+from contextlib import ContextDecorator, contextmanager
 from dataclasses import dataclass
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar, Unpack, overload
@@ -91,14 +91,11 @@ class _Queued(Withdrawable):
         """Do nothing: this object only holds the message."""
 
 
-class _Failed(Withdrawable):
-    """The on_commit callback that reports a failed publish, unless a later one has succeeded."""
-
-    def __init__(self, failure: FailedPublish) -> None:
-        self.failure = failure
+class _Failed(FailedPublish, Withdrawable):
+    """A failed publish. It is kept as an on_commit callback, where `Watcher` finds it before COMMIT."""
 
     def __call__(self) -> None:
-        self.failure.report()
+        """Do nothing: this object is only a flag."""
 
 
 class _Committed:
@@ -341,23 +338,24 @@ def publish(topic: str, body: Body, /, *, timeout_s: float | None = None, **opti
         require_no_other_block(connection)
         client.publish(topic, body, immediate=True, timeout_s=timeout_s, **options)
         return
-    try:
+    with publishing(connection):
         sent = client.settings.outgoing(topic, body, options)
         if (named := identified(connection, sent)) is not None:
             send_with(connection, named, timeout_s)
+
+
+@contextmanager
+def publishing(connection: BaseDatabaseWrapper) -> Iterator[None]:
+    """Wrap a publish. If it raises, the open block cannot commit, unless a savepoint's rollback withdraws that."""
+    try:
+        yield
     except Exception as error:
         if guard := guard_of(connection):
             guard.messages.add_failure(error)
         else:
             Watcher.of(connection)
-            transaction.on_commit(_Failed(FailedPublish(error)), using=connection.alias, robust=True)
+            transaction.on_commit(_Failed(error), using=connection.alias, robust=True)
         raise
-
-
-def _excuse_failures(connection: BaseDatabaseWrapper) -> None:
-    for _savepoints, each, *_ in connection.run_on_commit:
-        if isinstance(each, _Failed):
-            each.failure.is_excused = True
 
 
 def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float | None = None) -> None:
@@ -375,7 +373,6 @@ def send_with(connection: BaseDatabaseWrapper, sent: Outgoing, timeout_s: float 
         transaction.on_commit(_Queued(sent, client._timeout(timeout_s)), using=connection.alias, robust=True)
     else:
         _store_now(client, connection, sent, client._timeout(timeout_s))
-    _excuse_failures(connection)
 
 
 def require_no_other_block(connection: BaseDatabaseWrapper) -> None:

@@ -21,7 +21,7 @@ from tallymq._base.records import Outgoing, outgoing, readable
 from tallymq._consume.interceptor import Consuming, Failed
 from tallymq._db import steps as sql
 from tallymq._db.background_sql import BackgroundSql
-from tallymq._db.guard import call_for_effect, guard_of
+from tallymq._db.guard import call_for_effect
 from tallymq._db.left_behind import LeftBehind
 from tallymq._db.status import GROUP_ENDING
 from tallymq._inbox.causes import cause_of
@@ -168,19 +168,9 @@ class Coordinator:
             return saga.id
         now_ms = self._now_ms()
         timer, command = self._messages(saga, now_ms)
-        guard = guard_of(connection)
-        follows_changes = guard is not None and guard.history.take_recent_changes()
         # First, because it raises unless a transaction is open. A timer without its saga is ignored.
         send(timer)
         is_new = yield from run_sql(connection, lambda dialect: store.insert(dialect, saga, now_ms))
-        if guard is not None:
-            # That INSERT is no change of the application.
-            guard.history.take_recent_changes()
-            if follows_changes and not is_new:
-                guard.messages.warn_if_kept(
-                    f"SagaExists was caught for the saga {self.name} {saga.id}, so the changes before start() commit "
-                    "without a saga. Let it leave the block, or call start() before the changes"
-                )
         if not is_new:
             raise SagaExists(f"The saga {self.name} with the id {saga.id} was started before.")
         send(command)

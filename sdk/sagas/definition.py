@@ -213,8 +213,15 @@ def _start(
     coordinator: Coordinator, tx: object, body: Body, saga_id: str | int | None, options: MessageOptions
 ) -> flows.Flow[str]:
     client = coordinator.client()
-    connection, saga = client._connection_of(tx), coordinator.new(body, saga_id, options)
-    return coordinator.start(connection, saga, lambda message: client._publish_with(connection, message, None))
+    connection = client._connection_of(tx)
+    with client._transactions.publishing(connection):
+        saga = coordinator.new(body, saga_id, options)
+
+    def start() -> flows.Flow[str]:
+        with client._transactions.publishing(connection):
+            return (yield from coordinator.start(connection, saga, lambda it: client._publish_with(connection, it, None)))
+
+    return start()
 
 
 def _call(callback: Callable[..., object], *arguments: object) -> None:

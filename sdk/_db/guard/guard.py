@@ -19,6 +19,7 @@ from tallymq._db.guard.messages import Messages
 from tallymq._db.guard.policy import Policy
 from tallymq._db.guard.state import State, Status
 from tallymq._db.guard.statements import Statements
+from tallymq._db.guard.swallowed import require_no_failure
 from tallymq._db.guard.transaction import Transaction
 from tallymq._db.guard.undone import explain_early_end, explain_open_transaction
 from tallymq._db.guard.unseen import QueueLength, Witness
@@ -132,14 +133,13 @@ class Guard:
     def note_message(self) -> None:
         """Record a message that a bound session or Django has queued."""
         self.history.published()
-        self.messages.note_other()
+        self.messages.has_others = True
 
     def call(self, function: Callable[[], object], *, needs_effect: bool = False) -> Flow[Any]:
         """Call a handler or a task. A rollback inside the call is meant to undo only the call's own work."""
         yield from self.transaction.begin_call()
         result = yield function()
         self.state.require_no_rollback_due()
-        self.messages.end_call()
         if (loss := self.history.total_loss) is not None:
             self.attempt.note_no_effect(loss, needs_effect=needs_effect)
         return result
@@ -171,10 +171,9 @@ class Guard:
             yield asyncio.sleep(0)
         if self._queue_length is not None:
             self._queue_length.settle()
-        self.messages.seal()
         self.transaction.require_committable(has_messages=bool(self.messages.queue))
+        require_no_failure(self.messages.queue)
         self.attempt.report()
-        self.messages.report()
         yield from self.transaction.settle()
         # A real rollback that the hooks have seen has removed the witness too. Owners have their own test for what a
         # stored procedure has done.

@@ -63,7 +63,6 @@ class History:
         self._has_kept_messages = False
         self._has_unreported_work = False
         """Whether the last commit that kept any work kept no message."""
-        self._has_recent_changes = False
         self.has_committed = False
         self.has_rolled_back = False
         self.is_idle = False
@@ -104,15 +103,8 @@ class History:
             return
         self._unit.has_writes |= part.kind is not Kind.MAY_WRITE
         self._unit.may_have_writes = True
-        self._has_recent_changes = True
         if self._writes_first is None:
             self._writes_first = True
-
-    def take_recent_changes(self) -> bool:
-        """Return whether changes were made since the last call of this method."""
-        found = self._has_recent_changes
-        self._has_recent_changes = False
-        return found or self._checkpoints.has_unflushed
 
     def failed(self, error: BaseException) -> None:
         """Record the driver's error for a statement."""
