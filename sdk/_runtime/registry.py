@@ -48,10 +48,6 @@ AnySaga = TypeVar("AnySaga", bound="BaseSaga")
 
 CONCURRENCY_MAX = 1_024
 BATCH_MAX = 1_000
-_WITHOUT_DB = (
-    "The handler %s of %s takes no db, so what it does may happen twice. Let it take (message, db) and write through "
-    "db, or pass inbox=False if a repeat is harmless"
-)
 
 
 class Registry(ABC):
@@ -480,10 +476,13 @@ class Registry(ABC):
             check_function(handler, "handler")
             signature = signature_of(handler, batch=takes_batch, decode=decode)
             warn_if_not_decoded(handler, signature)
+            if source is not None and not (signature.wants_database or spec.broadcast):
+                raise ConfigurationError(
+                    f"The handler {name_of(handler)} of {spec.topic!r} takes no db, so its work may happen twice.",
+                    hint="Let it take (message, db), or pass inbox=False if a repeat is harmless.",
+                )
             used = source if signature.wants_database else None
             self._add(replace(spec, handler=handler, signature=signature, source=used, identify=identity_of(handler)))
-            if self.settings.service and source is not None and not (signature.wants_database or spec.broadcast):
-                log.warning(_WITHOUT_DB, name_of(handler), spec.topic)
             return handler
 
         return register
