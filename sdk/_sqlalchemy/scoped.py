@@ -15,12 +15,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy import event
-from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from tallymq._base.call_sites import call_site
 from tallymq._db import patches
-from tallymq._db.guard import Guard, current_guards, guard_of
+from tallymq._db.guard import Guard, guard_of
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session
 from tallymq._sqlalchemy.listeners import of_application
 from tallymq.exceptions import ConfigurationError
@@ -31,14 +29,8 @@ pinned_sessions: weakref.WeakSet[Session] = weakref.WeakSet()
 """The sessions that `remove()` cannot replace at present."""
 
 _NO_SCOPE = object()
-USED_AT = "tallymq used in a handler"
-"""A key of session.info: the line at which a handler first used a session that is not its own."""
 _HAS_FAILED = "tallymq inner scope has failed"
 """A key of session.info: an exception has ended an inner scope, whose work is not rolled back yet."""
-_SEPARATE = (
-    "%s:%d uses a scoped session that commits outside the handler's transaction, so its work may happen twice. Give "
-    "the client that scoped session as database=, and use it in the handler's own scope"
-)
 _REPLACED = (
     "A handler has added a listener to its scoped session. The next message gets a new session, without that listener "
     "and with a new `info`. If the listener is meant to stay, add it to the session maker"
@@ -85,7 +77,7 @@ class PinningRegistry:
 
     def __call__(self) -> Any:
         if (pin := self.current_pin()) is None:
-            return _watched(self._plain())
+            return self._plain()
         if (scope := self.scope()) != pin.scope and scope not in pin.inner_scopes:
             pin.inner_scopes[scope] = sys.exception()
             # The inner scope's commit or rollback would also decide the work of the outer scope.
@@ -236,21 +228,3 @@ def _forget_failure(session: Session) -> None:
 
 def _blocking(session: Any) -> Any:
     return getattr(session, "sync_session", session)
-
-
-def _is_in_handler() -> bool:
-    return any(guard.history.is_of_call for guard in current_guards())
-
-
-def _watched(session: Any) -> Any:
-    """Return a session. If a handler uses it beside its own, have its commit log a warning."""
-    if _is_in_handler() and guard_of(session) is None and USED_AT not in session.info:
-        session.info[USED_AT] = call_site()
-        event.listen(_blocking(session), "after_commit", _warn_of_commit)
-    return session
-
-
-def _warn_of_commit(session: Session) -> None:
-    is_joined = isinstance(session.bind, Connection) and session.bind.in_transaction()
-    if _is_in_handler() and not is_joined and guard_of(session) is None:
-        session.info[USED_AT].log_once(logging.WARNING, _SEPARATE)

@@ -1,13 +1,10 @@
-"""Notices work that looks like a part of a transaction, but takes effect by itself.
+"""Finds work that looks like a part of a transaction, but would take effect by itself.
 
-That is a plain `publish()` or a `cancel()` beside a bound session, and the commit of a second session in a handler. A
-correct program may do each, so the client only warns.
+That is a plain `publish()` or a `cancel()` beside a bound session, and a second session that writes in a handler.
 """
 
 from __future__ import annotations
 
-import logging
-import sys
 import weakref
 from contextvars import ContextVar
 from typing import Any
@@ -16,23 +13,17 @@ from sqlalchemy import event
 from sqlalchemy.engine import Connection, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
-from tallymq._base.call_sites import CallSite, call_site
 from tallymq._db.guard import current_guards
 from tallymq._runtime import immediate
-from tallymq._sqlalchemy.events import has_changes, note_changes
-from tallymq._sqlalchemy.scoped import USED_AT
+from tallymq._sqlalchemy.connection_events import listen_on
+from tallymq._sqlalchemy.events import has_changes, note_changes, rolled_back
+from tallymq.exceptions import ConfigurationError
 
 bound_classes: weakref.WeakSet[type] = weakref.WeakSet()
 
 _begun: ContextVar[tuple[weakref.ref[SessionTransaction], ...]] = ContextVar("tallymq bound transactions", default=())
 _after_commit: weakref.WeakKeyDictionary[Session, weakref.WeakSet[RootTransaction]] = weakref.WeakKeyDictionary()
 """For each bound session that has committed, the database transactions that it has begun by itself since."""
-_BEGUN_AT = "tallymq begun in a handler"
-"""A key of session.info: the line at which a handler began a transaction of a session that is not its own."""
-_SECOND_SESSION = (
-    "%s:%d opens a second session in a handler. It commits outside the handler's transaction, so its work may happen "
-    "twice. Use the handler's db instead"
-)
 
 
 def _open_transactions() -> list[SessionTransaction]:
@@ -84,22 +75,25 @@ def _note_write(session: Session, *_event: object) -> None:
         _note_bound_transaction(session, transaction)
 
 
-@event.listens_for(Session, "after_transaction_create")
-def _note_second_session(session: Session, transaction: SessionTransaction) -> None:
-    if transaction.parent is not None or not (dbs := _dbs_of_handlers()) or session in dbs:
+@event.listens_for(Session, "after_begin")
+def _watch_second_session(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    # A session on a connection is the program's way to ask for a separate transaction.
+    if transaction.parent is not None or isinstance(session.bind, Connection):
+        return
+    if not (dbs := _dbs_of_handlers()) or session in dbs:
         return
     if _is_bound(session) or any(_share_engine(session, db) for db in dbs):
-        session.info[_BEGUN_AT] = _caller()
+        note_changes(connection)
+        listen_on(connection, "commit", _refuse_separate_commit)
 
 
-@event.listens_for(Session, "after_commit")
-def _warn_of_second_session(session: Session) -> None:
-    if session.in_nested_transaction() or (site := session.info.pop(_BEGUN_AT, None)) is None:
-        return
-    is_joined = isinstance(session.bind, Connection) and session.bind.in_transaction()
-    # A scoped session has a warning of its own.
-    if _dbs_of_handlers() and not is_joined and USED_AT not in session.info:
-        site.log_once(logging.WARNING, _SECOND_SESSION)
+def _refuse_separate_commit(connection: Connection) -> None:
+    with rolled_back(connection):
+        if _dbs_of_handlers() and has_changes(connection.get_transaction()):
+            raise ConfigurationError(
+                "A second session has written in a handler. It would commit by itself, on every attempt.",
+                hint="Use the handler's db. For work that must survive a failure, use `with engine.begin()`.",
+            )
 
 
 def _is_bound(session: Session) -> bool:
@@ -115,12 +109,3 @@ def _dbs_of_handlers() -> list[object]:
 def _share_engine(session: Session, db: Any) -> bool:
     bind = db.bind if isinstance(db, Session) else db
     return session.bind is not None and session.bind.engine is getattr(bind, "engine", None)
-
-
-def _caller() -> CallSite:
-    """Return the application's line. An async session works in a greenlet, and that line is in the parent."""
-    greenlet = sys.modules.get("greenlet")
-    current = greenlet and greenlet.getcurrent()
-    if current and type(current).__module__.startswith("sqlalchemy."):
-        return call_site(current.parent.gr_frame)
-    return call_site()
