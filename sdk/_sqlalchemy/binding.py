@@ -360,6 +360,13 @@ class Binding:
             stop()
         # An exception explains the loss, unless the messages may be about rows that have committed.
         pending.is_outcome_known |= sys.exception() is not None and _HAS_COMMITTED not in session.info
+        if not pending.is_outcome_known and _HAS_COMMITTED in session.info and sys.exception() is None:
+            pending.is_outcome_known = True
+            if any(isinstance(each, _Published) and each.site for each in pending.messages):
+                raise ConfigurationError(
+                    "A message was published after the session's last commit, and was not sent.",
+                    hint="Publish before commit(). To discard a message on purpose, call rollback().",
+                )
         pending.report_dropped()
         if pending.crash is not None:
             raise pending.crash
