@@ -8,7 +8,6 @@ import inspect
 import logging
 import math
 import secrets
-import threading
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -26,7 +25,7 @@ from tallymq._consume import time_limit
 from tallymq._consume.call import Call
 from tallymq._consume.handler_names import Identify
 from tallymq._consume.interceptor import Interceptor
-from tallymq._consume.lazy_results import advice_for
+from tallymq._consume.lazy_results import require_done
 from tallymq._consume.pool_queue import PoolQueue
 from tallymq._consume.signature import Signature
 from tallymq._db.sources import Source
@@ -38,7 +37,7 @@ from tallymq._inbox.keepalive import Keepalive
 from tallymq._inbox.key_locks import SplitBatch
 from tallymq._inbox.sql.key_locks import probe_key_locks
 from tallymq.exceptions import ClosedError, StaleAttempt
-from tallymq.types import Decline, Message, Postpone, Reject, Retry, RetryLater
+from tallymq.types import Decline, Message, Postpone, Retry
 
 log = logging.getLogger("tallymq")
 
@@ -99,8 +98,6 @@ class ConsumerSpec:
     pool_queue: PoolQueue | None = None
     peers: WeakSet[Worker] = field(default_factory=WeakSet, compare=False)
     """The workers of all the client's consumers that have the same `source`."""
-    lazy_result_seen: threading.Event = field(default_factory=threading.Event, compare=False)
-    """Set once the handler was warned of a result that may not have run."""
     on_outcome: Callable[[Outcome, int], None] | None = None
     """Called on the loop with an outcome and a number of messages, once their transaction has ended."""
 
@@ -429,11 +426,11 @@ class Worker:
             result = self._spec.handler(*self._arguments(call, messages, database))
             if not inspect.isawaitable(result):
                 reject_unstarted(result)
-                return self._warn_if_unused(result)
+                return require_done(result)
             if not self._spec.async_client:
-                return self._warn_if_unused(asyncio.run(finish(result)))
+                return require_done(asyncio.run(finish(result)))
             call.on_loop = asyncio.run_coroutine_threadsafe(_guarded(finish(result)), loop)
-            return self._warn_if_unused(call.on_loop.result())
+            return require_done(call.on_loop.result())
 
         def run(messages: Sequence[Message], *database: object) -> None:
             try:
@@ -477,11 +474,11 @@ class Worker:
         if not inspect.isawaitable(result):
             raise TypeError("The handler has an async inbox but returned nothing to await.")
         if self._spec.timeout_s is None:
-            return self._warn_if_unused(await finish(await result))
+            return require_done(await finish(await result))
         call.begin()
         try:
             async with asyncio.timeout(self._spec.timeout_s) as timeout:
-                return self._warn_if_unused(await finish(await result))
+                return require_done(await finish(await result))
         except TimeoutError as error:
             if timeout.expired():
                 raise self._timed_out() from error
@@ -494,26 +491,6 @@ class Worker:
     def _interceptor_of(self, messages: Sequence[Message]) -> Interceptor | None:
         interceptor = self._spec.interceptor
         return interceptor if interceptor is not None and any(map(interceptor.concerns, messages)) else None
-
-    def _warn_if_unused(self, result: object) -> object:
-        """Return a handler's result, with a warning if it only has an effect when it is raised or run."""
-        if isinstance(result, (Postpone, Reject, RetryLater)):
-            log.warning(
-                "The handler of %s returned %s, which has no effect. Raise it instead.",
-                self._spec.topic,
-                type(result).__name__,
-            )
-        elif not self._spec.lazy_result_seen.is_set() and (advice := advice_for(result)):
-            self._spec.lazy_result_seen.set()
-            log.warning(
-                "The handler of %s, group %s, returned a %s, and its message is acknowledged whether or not that has "
-                "run. %s before the handler returns, and return None",
-                self._spec.topic,
-                self._spec.group,
-                type(result).__name__,
-                advice,
-            )
-        return result
 
     def _calls(self, call: Call, run: Callable[..., Result]) -> list[Callable[[object], Result]]:
         """Return the calls of the handler in one transaction: one, or with group commit one for each message."""
