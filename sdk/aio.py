@@ -14,7 +14,7 @@ from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run, run_async
 from tallymq._base.forks import notice_fork, watch_fork
 from tallymq._base.records import published
-from tallymq._base.settings import Forwarding, GuardMode, ListenerRule, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
 from tallymq._base.tasks import Done
 from tallymq._consume.options import pull_spec
 from tallymq._db.tables import is_missing_table
@@ -85,7 +85,6 @@ class AsyncTally(Registry):
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
-        listener_rule: ListenerRule | None = None,
         circuit_breaker: bool = False,
         fail_fast: bool = True,
         independent_halves: bool = False,
@@ -113,7 +112,6 @@ class AsyncTally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
             guard=guard,
-            listener_rule=listener_rule,
             circuit_breaker=circuit_breaker,
             fail_fast=fail_fast,
             independent_halves=independent_halves,

@@ -13,7 +13,7 @@ from tallymq._base.compression import Compression
 from tallymq._base.credential import CredentialFunction
 from tallymq._base.flows import Flow, run
 from tallymq._base.records import published
-from tallymq._base.settings import Forwarding, GuardMode, ListenerRule, Mode, OnRejected, settings_of
+from tallymq._base.settings import Forwarding, GuardMode, Mode, OnRejected, settings_of
 from tallymq._consume.options import pull_spec
 from tallymq._produce.batcher import HalfHandle
 from tallymq._produce.claims import Claim
@@ -86,9 +86,6 @@ class Tally(Registry):
             only the connection or session at hand, and fails where that is not enough. With False such a commit is
             real, so a failure after it can separate a change from its message or its inbox row. See
             docs/guides/transactions.md.
-        listener_rule: Whether SQLAlchemy's `before_commit` listeners run again at the end of a block or a handler that
-            has committed all its work by itself: "skip_rerun" (or "0.4") skips that run, and "rerun" (or "0.5") makes
-            it. By default it is made, but repeats no message, and warns if it writes. See docs/guides/sqlalchemy.md.
         circuit_breaker: While the broker is known to be down, let only one publish at a time wait for it, and fail the
             others at once. An outage then cannot fill the connection pool with waiting transactions.
         fail_fast: If False, start() returns after 2 s at most although the broker is down, and the client finishes
@@ -138,7 +135,6 @@ class Tally(Registry):
         credential: str | CredentialFunction | None = None,
         credential_file: str | os.PathLike[str] | None = None,
         guard: GuardMode = True,
-        listener_rule: ListenerRule | None = None,
         circuit_breaker: bool = False,
         fail_fast: bool = True,
         independent_halves: bool = False,
@@ -166,7 +162,6 @@ class Tally(Registry):
             credential_file=credential_file,
             inbox_keep=inbox_keep,
             guard=guard,
-            listener_rule=listener_rule,
             circuit_breaker=circuit_breaker,
             fail_fast=fail_fast,
             independent_halves=independent_halves,

@@ -20,10 +20,6 @@ Forwarding = Literal["auto", "always", "never"]
 FORWARDING_MODES: tuple[str, ...] = get_args(Forwarding)
 Mode = Literal["half", "outbox"]
 GuardMode = bool | Literal["connection"]
-ListenerRule = Literal["skip_rerun", "rerun", "0.4", "0.5"]
-RULE_OF_RELEASE: dict[ListenerRule | None, ListenerRule] = {"0.4": "skip_rerun", "0.5": "rerun"}
-"""`listener_rule` also accepts the number of the release that introduced a rule."""
-RULE_NAMES = 'The rules are also named "skip_rerun" (0.4) and "rerun" (0.5)'
 OnRejected = Literal["wait", "skip"]
 FORWARDING_VARIABLE = "TALLYMQ_FORWARDING"
 FALLBACKS = ("", "outbox")
@@ -72,8 +68,6 @@ class Settings:
     """The default of `group`, and of the groups of consumers."""
     guard: GuardMode = True
     """Whether a commit inside a block or a handler is postponed until its end, and what may be changed to do so."""
-    listener_rule: ListenerRule | None = None
-    """The release whose rule decides whether `before_commit` listeners run again for the client's commit."""
     circuit_breaker: bool = False
     fail_fast: bool = True
     independent_halves: bool = False
@@ -130,11 +124,9 @@ def _check_encoder(encoder: object) -> None:
         )
 
 
-def _check_guard(guard: object, listener_rule: object) -> None:
+def _check_guard(guard: object) -> None:
     if not isinstance(guard, bool) and guard != "connection":
         raise ConfigurationError(f'guard is True or False, or "connection", not {guard!r}.')
-    if listener_rule not in (None, *get_args(ListenerRule)):
-        raise ConfigurationError(f'listener_rule is the string "0.4" or "0.5", not {listener_rule!r}. {RULE_NAMES}.')
 
 
 def _flag(name: str, value: object) -> bool:
@@ -265,7 +257,6 @@ def settings_of(
     on_rejected: OnRejected = "wait",
     service: str = "",
     guard: GuardMode = True,
-    listener_rule: ListenerRule | None = None,
     circuit_breaker: bool = False,
     fail_fast: bool = True,
     independent_halves: bool = False,
@@ -280,7 +271,7 @@ def settings_of(
     check_compression(compression)
     check_cluster(cluster)
     _check_encoder(encoder)
-    _check_guard(guard, listener_rule)
+    _check_guard(guard)
     url, forwarding = _trimmed(url), _forwarding_of(forwarding)
     transport = transport_of(url)
     return Settings(
@@ -304,7 +295,6 @@ def settings_of(
         on_rejected,
         service,
         guard,
-        listener_rule,
         _flag("circuit_breaker", circuit_breaker),
         _flag("fail_fast", fail_fast),
         _flag("independent_halves", independent_halves),

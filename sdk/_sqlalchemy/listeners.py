@@ -13,7 +13,6 @@ from typing import Any
 from sqlalchemy.orm import InstanceState, Session
 
 from tallymq._base.call_sites import CallSite, call_site
-from tallymq._base.settings import RULE_NAMES
 from tallymq._db import patches
 from tallymq._db.guard import Guard
 from tallymq._db.guard.history import History
@@ -31,13 +30,11 @@ _NOT_REPEATED = (
 )
 _REPEATED_WORK = (
     "%s:%d: before_commit listeners have run again after the session's own commit(), at the end of the block or "
-    "handler, and have written or published. If that doubles their work, publish before that commit() and give the "
-    f'client listener_rule="0.4". If the second run is wanted, give it listener_rule="0.5". {RULE_NAMES}'
+    "handler, and have written or published. If that doubles their work, leave nothing in the session after commit()"
 )
 _REPEAT_DROPPED = (
     "%s:%d: before_commit listeners have run again after the session's own commit(), and have published the same "
-    'message. It is sent once. Give the client listener_rule="0.4" to skip that run, or "0.5" to send both messages. '
-    + RULE_NAMES
+    "message. It is sent once"
 )
 _REPEAT_SENT = (
     "%s:%d: before_commit listeners have published the same message at two commits of one transaction, and both are "
@@ -85,11 +82,11 @@ class CommitListeners:
             return
         if self.have_run and self.are_paired:
             _site_of(listeners[0]).log_once(logging.WARNING, _OUT_OF_STEP)
-        has_published = bool(listeners) and self._call(listeners, is_repeat=is_repeat)
+        has_worked = bool(listeners) and self._call(listeners, is_repeat=is_repeat)
         session.flush()
         self.have_run = True
         searched = listeners if self._guard.policy.is_process_wide else []
-        self._inputs = ListenerInputs(session, searched) if has_published or self.are_paired else None
+        self._inputs = ListenerInputs(session, searched) if has_worked or self.are_paired else None
         if of_application(session.dispatch.after_commit):
             for state in session.identity_map.all_states():
                 loaded = {name: value for name, value in state.dict.items() if name in state.manager}
@@ -104,24 +101,20 @@ class CommitListeners:
         self._last_run = self._run_at_checkpoint
 
     def _skips_repeat(self, listeners: list[Any]) -> bool:
-        if self._guard.policy.listener_rule == "skip_rerun":
-            return self.have_run and not self._guard.history.has_uncommitted_work
-        if self._guard.policy.listener_rule == "rerun" and not self._guard.policy.is_process_wide:
-            # This guard cannot see the events that wait outside the session.
-            return False
         if self._inputs is None or self._inputs.growth():
             return False
         _site_of(listeners[0]).log_once(logging.WARNING, _NOT_REPEATED)
         return True
 
     def _call(self, listeners: list[Any], *, is_repeat: bool) -> bool:
-        """Call the listeners, and warn of work that they may have done twice. Return whether they have published."""
+        """Call the listeners, and warn of work that they may have done twice. Return whether they have done any."""
         history = self._guard.history
         previous = self._last_run.get(history)
-        is_unasked = is_repeat and previous is not None and self._guard.policy.listener_rule != "rerun"
+        is_unasked = is_repeat and previous is not None
         run = ListenerRun(previous, holds_repeats=is_unasked)
         self._last_run = {history: run}
         messages = history.message_count
+        writes = history.write_count, len(self._session.new)
         growth = self._growth()
         with run.recording():
             for listener in listeners:
@@ -134,7 +127,7 @@ class CommitListeners:
         may_have_doubled = run.has_further_messages and not has_new_events
         if is_unasked and (may_have_doubled or not history.are_changes_committed):
             _site_of(listeners[0]).log_once(logging.WARNING, _REPEATED_WORK)
-        return history.message_count > messages
+        return history.message_count > messages or (history.write_count, len(self._session.new)) != writes
 
     def _growth(self) -> int:
         return 0 if self._inputs is None else self._inputs.growth()

@@ -70,6 +70,7 @@ class History:
         application believes that no transaction is open.
         """
         self.message_count = 0
+        self.write_count = 0
         self.loss: Loss | None = None
         """The first transient loss, or else the last loss."""
 
@@ -103,6 +104,7 @@ class History:
             return
         self._unit.has_writes |= part.kind is not Kind.MAY_WRITE
         self._unit.may_have_writes = True
+        self.write_count += part.kind is not Kind.MAY_WRITE
         if self._writes_first is None:
             self._writes_first = True
 

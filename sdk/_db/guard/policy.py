@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from tallymq._base.settings import RULE_OF_RELEASE, ListenerRule, Settings
+from tallymq._base.settings import Settings
 
 
 class Policy(NamedTuple):
@@ -14,7 +14,6 @@ class Policy(NamedTuple):
     """False for the client's `guard=False`."""
     is_process_wide: bool = True
     """False for `guard="connection"`, which routes no method."""
-    listener_rule: ListenerRule | None = None
     expects_rollbacks: bool = False
     """Whether a call may roll back before its first commit, and so needs a checkpoint at its start. With group commit,
     that costs a round trip for every message, so a worker sets this only once it has seen its handler roll back.
@@ -30,7 +29,6 @@ class Policy(NamedTuple):
         return cls(
             intercepts=bool(settings.guard),
             is_process_wide=settings.guard != "connection",
-            listener_rule=RULE_OF_RELEASE.get(settings.listener_rule, settings.listener_rule),
         )
 
     @property
