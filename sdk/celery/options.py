@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+import sys
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, fields
@@ -87,6 +88,8 @@ def options_of(given: Mapping[str, Any]) -> Options:
     for name in given.keys() - {*_NAMES, *_OF_KOMBU}:
         no_effect(f"broker_transport_options[{name!r}]", f"the options are {', '.join(_NAMES)}")
     known = {name: given[name] for name in _NAMES if name in given}
+    if not known.keys() & {"transactional", "client"} and "tallymq.django" in sys.modules:
+        known["transactional"] = "django"
     if known.get("transactional") == "django":
         from tallymq.celery.django import DJANGO
 
