@@ -6,7 +6,7 @@ operator knows which roles are the application's.
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Container, Generator
 from dataclasses import dataclass
 from itertools import groupby
 
@@ -40,13 +40,15 @@ class Exposure:
     fix: str
 
 
-def exposures(dialect: str) -> Generator[Statement, Rows, list[Exposure]]:
+def exposures(dialect: str, only: Container[str] | None = None) -> Generator[Statement, Rows, list[Exposure]]:
     """Return the roles that should not have the rights that they have on the client's tables."""
     if dialect != "postgresql":
         return []
     found = []
     for role, rows in groupby((yield Statement(_GRANTS)).rows, key=lambda row: text(row[0])):
-        tables = [text(table) for _role, table in rows]
+        tables = [text(table) for _role, table in rows if only is None or text(table).rpartition(".")[2] in only]
+        if not tables:
+            continue
         who = "Every role" if role == "PUBLIC" else f"The role {role}, which serves the visitors of a web API,"
         problem = f"{who} has rights on {len(tables)} of TallyMQ's tables, and so may read, forge or lose messages."
         found.append(Exposure(problem, f"REVOKE ALL ON {', '.join(tables)} FROM {role}"))
