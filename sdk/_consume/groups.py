@@ -11,7 +11,7 @@ from tallymq._consume.leases import LeaseCalls
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN, MESSAGING
 from tallymq._transport.errors import PERMISSION_DENIED, is_unimplemented
-from tallymq.exceptions import TallyError, refusal_error
+from tallymq.exceptions import ConfigurationError, TallyError, refusal_error
 from tallymq.proto import admin_pb2, messaging_pb2
 from tallymq.proto.refusals import Error
 from tallymq.types import Retry
@@ -32,11 +32,9 @@ async def join_group(
     """
     await _require_grants(cluster, spec, deadline)
     if spec.ordered == "key" and spec.topic not in cluster.routes.ordered_by_key:
-        log.warning(
-            "Group %s cannot rely on key order: topic %s was created without `--order key`. The messages of a key "
-            "are handled one at a time in this process, but a retry or another consumer can change their order",
-            spec.group,
-            spec.topic,
+        raise ConfigurationError(
+            f'ordered="key" needs a key-ordered topic, but {spec.topic!r} was created without order="key".',
+            hint="A topic's order cannot be changed. Use a new topic, or leave ordered= out.",
         )
     if spec.tags.strip() or spec.where.strip():
         # A node of the first release would silently ignore a subscription's filter. It rejects this call instead.
