@@ -76,6 +76,8 @@ def from_psycopg_pool(pool: Any) -> Source:
     is_async = inspect.iscoroutinefunction(pool.getconn)
     source = _pooled(pool, pool.getconn, give_back_async if is_async else give_back, lambda: pool.max_size)
     source.invalidate = lambda _adapter, connection: connection.pgconn.finish()
+    if is_async:
+        source.retire = lambda connection: connection.pgconn.finish()
     if hasattr(pool, "_connect"):
         source.unpooled = Source(connect_async if is_async else connect)
     return source
@@ -169,6 +171,7 @@ def from_aiomysql_pool(pool: Any) -> Source:
 
     source = _pooled(pool, pool.acquire, give_back, lambda: pool.maxsize)
     source.invalidate = lambda _adapter, connection: connection.close()
+    source.retire = lambda connection: connection.close()
     source.open_own = open_own
     if hasattr(pool, "_conn_kwargs"):
         source.unpooled = Source(connect)
