@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable
 from tallymq._consume.handlers import ConsumerSpec, describe_error
 from tallymq._consume.inbox_outage import HandlingCancelled, NoConnection, RunAlone
 from tallymq._consume.interceptor import Failed, Interceptor
-from tallymq._db.guard.undone import EndedOutOfSight
 from tallymq._inbox.causes import Held
 from tallymq._produce.engine import Engine
 from tallymq._transport.channel import ADMIN
@@ -49,8 +48,7 @@ class FinalFailures:
         except _NO_VERDICT:
             raise
         except Reject as error:
-            is_undone = not isinstance(error.__cause__, EndedOutOfSight)
-            await self._give_up(interceptor, message, str(error) or "rejected", call, is_undone=is_undone)
+            await self._give_up(interceptor, message, str(error) or "rejected", call)
             raise
         except Exception as error:
             if message.attempt < await self._last_attempt():
@@ -68,12 +66,9 @@ class FinalFailures:
             reason = str(decline) or "declined"
         return await call(Failed.of(message, reason))
 
-    async def _give_up(
-        self, interceptor: Interceptor, message: Message, reason: str, call: Call, *, is_undone: bool = True
-    ) -> None:
+    async def _give_up(self, interceptor: Interceptor, message: Message, reason: str, call: Call) -> None:
         report = interceptor.report(message, reason)
-        # A participant's record tells the saga that nothing has committed, whereas its report leaves that open.
-        if interceptor.records_failure(message) and (is_undone or report is None):
+        if interceptor.records_failure(message):
             try:
                 await call(Failed.of(message, reason))
             except _NO_VERDICT:

@@ -62,8 +62,7 @@ class GroupCommit:
             log.error(
                 "The handler of %s, group %s, gets a transaction for each message from now on: it calls a "
                 "stored procedure, uses a temporary table that a commit empties, has listeners before and after a "
-                "commit, adds a listener to its db, commits with guard=False, or uses sqlite3 or psycopg2 with "
-                'guard="connection"',
+                "commit, adds a listener to its db, or commits with guard=False",
                 self._spec.topic,
                 self._spec.group,
             )

@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db import errors
-from tallymq._db.guard import Hooks, Policy, Sight, undone
+from tallymq._db.guard import Hooks, Policy, undone
 from tallymq._db.guard.routing import Need, route
 from tallymq._db.steps import Rows, Statement
 from tallymq._extensions import load_extension
@@ -50,7 +50,6 @@ class Adapter(ABC):
     package: str
     dialect: str
     is_async: bool
-    sight_without_routes = Sight.MOST
     can_invalidate = False
     """Whether the library has a pool of its own, which `invalidate` reaches."""
     needs_mark = False
@@ -110,8 +109,7 @@ class Adapter(ABC):
 
     def prepare(self, policy: Policy) -> None:
         """Make the process-wide changes that a guard needs. The first call is slow, so it should precede BEGIN."""
-        if policy.is_process_wide:
-            route({self.package: Need.STATEMENTS if policy.only_watches else Need.ALL})
+        route({self.package: Need.STATEMENTS if policy.only_watches else Need.ALL})
 
     @abstractmethod
     def hook(self, connection: Any, guard: Any) -> Hooks:
@@ -138,10 +136,6 @@ class Adapter(ABC):
     def may_be_nested(self, connection: Any) -> bool:
         """Return False if the library knows that no savepoint block is open."""
         return True
-
-    def has_open_savepoint(self, connection: Any) -> bool:
-        """Return whether the library has a savepoint that its commit will release."""
-        return False
 
     def expire(self, connection: Any) -> None:
         """Have an ORM read its objects again, as a new session would."""

@@ -11,11 +11,10 @@ import pkgutil
 import re
 import sys
 import threading
-import weakref
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from tallymq._db.guard.intercept import Overrides, intercept_cursor
+from tallymq._db.guard.intercept import Overrides
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {
@@ -35,7 +34,6 @@ _NEEDS = {
         [
             "psycopg:Connection._exec_command",
             "psycopg._cursor_base:BaseCursor._start_query",
-            "psycopg:Connection._start_query",
             "psycopg:Connection.wait",
         ],
     ),
@@ -110,11 +108,6 @@ def asyncpg_prepared_calls(prefix: str, override: Callable[..., object]) -> Over
     return {f"{prefix}_PreparedStatement__do_execute": override}
 
 
-def asyncpg_intercept_prepared(statement: object, connection: object) -> object:
-    """Call `intercept_cursor` for a prepared statement."""
-    return intercept_cursor(statement, connection, type(statement), "_connection")
-
-
 # psycopg
 
 
@@ -126,11 +119,6 @@ def psycopg_command(connection: Any, sql: str) -> Any:
 def psycopg_calls(prefix: str, command: Callable[..., object], start: Callable[..., object]) -> Overrides:
     """Return overrides of the generators that send psycopg's own commands, and that precede each query of a cursor."""
     return {"_exec_command": command, f"{prefix}_start_query": start}
-
-
-def psycopg_any_query(override: Callable[..., object]) -> Overrides:
-    """Return an override of the connection's generator that every cursor runs before a query, right after its own."""
-    return {"_start_query": override}
 
 
 # SQLAlchemy
@@ -174,21 +162,6 @@ def patch_sqlalchemy_errors(connection_class: Any, note: Callable[[Any, BaseExce
         if connection_class not in _patched_classes:
             connection_class._handle_dbapi_exception = handle
             _patched_classes.add(connection_class)
-
-
-def patch_errors_of(connection: Any, note: Callable[[Any, BaseException, Any], None]) -> None:
-    """Like `patch_sqlalchemy_errors`, for one connection, unless its class is patched."""
-    # A cycle would keep a connection that the program has dropped from returning to its pool.
-    reference = weakref.ref(connection)
-
-    def handle(error: BaseException, statement: object, *others: object, **named: object) -> None:
-        target: Any = reference()
-        if not _patched_classes:
-            note(target, error, statement)
-        type(target)._handle_dbapi_exception(target, error, statement, *others, **named)
-
-    if not _patched_classes:
-        connection._handle_dbapi_exception = handle
 
 
 def sqlalchemy_is_busy(transaction: Any) -> bool:

@@ -19,8 +19,8 @@ from tallymq._base.backoff import backoff_s
 from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
-from tallymq._db.guard import Guard, Policy, Sight
-from tallymq._db.guard.undone import EndedOutOfSight, Undone, ended_out_of_sight, forbid_commit
+from tallymq._db.guard import Guard, Policy
+from tallymq._db.guard.undone import Undone, forbid_commit
 from tallymq._db.sources import Source
 from tallymq._db.steps import Plain
 from tallymq._db.tables import is_refusal
@@ -51,7 +51,6 @@ _FAILED_AFTER_COMMIT = (
     "A handler of group %s has committed message %s by itself, and then failed with %s. The message counts as done, "
     "and what followed that commit is lost"
 )
-_SHARED_ENDED = "A handler of group %s has ended the transaction of %d messages, the first being %s: %s"
 
 
 class HandlerTimeout(Exception):
@@ -159,8 +158,6 @@ class Inbox:
         """The duplicate-key errors of the previous run for the current messages: see `Attempt.duplicates`."""
         self._may_have_committed = False
         """Whether the handler may really have committed in its last run: see `Guard.may_have_committed`."""
-        self._may_miss_commit = False
-        """Whether the guard of the last run cannot see every commit, such as one on the driver beneath an ORM."""
         self._has_called = False
         """Whether the current transaction has got as far as the handler."""
         self._has_handler_failed = False
@@ -228,14 +225,11 @@ class Inbox:
                 with suppress(Exception):
                     yield from execute(adapter, connection, self._session.restore_database())
                 raise
-            # From here on, a committed row shows the client's own commit, even if that raises.
-            self._may_miss_commit = False
             return True
 
         self._progress = None
         self._duplicates = set()
         self._may_have_committed = False
-        self._may_miss_commit = False
         policy = self._policy_for(messages)
         try:
             if not (yield from self._in_transaction(partial(body, may_restart=True), policy)):
@@ -287,22 +281,11 @@ class Inbox:
 
         Log an error if the handler of a single message had committed before it failed.
         """
-        if isinstance(error, EndedOutOfSight) and len(messages) > 1:
-            # Those whose inbox rows have committed count as done, and so get no dead letter.
-            log.error(_SHARED_ENDED, self._group, len(messages), messages[0].id, error)
-        may_have_committed = is_group or self._may_have_committed or self._may_miss_commit
+        may_have_committed = is_group or self._may_have_committed
         if may_have_committed and (yield from self._take_back_committed_claims(messages)):
             if is_group:
                 raise EndedByHandler from error
             log.error(_FAILED_AFTER_COMMIT, self._group, messages[0].id, type(error).__name__)
-            if not self._may_have_committed and not isinstance(error, Reject | EndedOutOfSight):
-                # A retry would find the inbox row, and acknowledge the message.
-                ended = ended_out_of_sight()
-                ended.__cause__ = error
-                raise Reject(str(ended)) from ended
-        if isinstance(error, EndedOutOfSight):
-            # Each retry would repeat whatever the handler has committed without its inbox row.
-            raise Reject(str(error)) from error
         if isinstance(error, Held) and len(messages) > 1:
             raise SplitBatch from error
 
@@ -314,7 +297,6 @@ class Inbox:
         bounds.current.set(self._bound)
         guard = Guard(adapter, connection, [], self._policy_for(messages))
         try:
-            yield from guard.start()
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
             ):
@@ -338,17 +320,12 @@ class Inbox:
         except Exception as error:
             self._has_handler_failed = True
             guard.explain(error)
-            if guard.has_ended_out_of_sight and not isinstance(error, Reject):
-                raise ended_out_of_sight() from error
             if isinstance(error, Undone) or guard.attempt.cannot_share:
                 self._adapt_to(guard)
             raise
         finally:
             self._may_have_committed = guard.may_have_committed
-            self._may_miss_commit = guard.sight is Sight.MOST and len(messages) == 1
             guard.stop()
-        if guard.has_ended_out_of_sight:
-            raise ended_out_of_sight()
         self._adapt_to(guard)
         self._published = published
         return guard

@@ -129,10 +129,7 @@ def begin(work: UnitOfWork, policy: Policy) -> Flow[None]:
     yield from begin_block(work.adapter, work.connection)
     try:
         work.guard = Guard(work.adapter, work.connection, work.outgoing, policy, has_queried=False)
-        yield from work.guard.start()
     except BaseException:
-        if work.guard is not None:
-            work.guard.stop()
         yield from _roll_back(work)
         raise
 

@@ -14,8 +14,7 @@ from sqlalchemy.util import await_only
 from tallymq._db import errors, patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import autocommit_of
-from tallymq._db.guard import Guard, Hooks, Policy, Sight
-from tallymq._db.guard.beneath import sight_above
+from tallymq._db.guard import Guard, Hooks, Policy
 from tallymq._db.guard.routing import Need, route
 from tallymq._db.guard.undone import CAUSE_BEGIN
 from tallymq._db.steps import Rows, Statement, with_style
@@ -109,7 +108,6 @@ class SqlAlchemyAdapter(Adapter):
         self.dialect = known_dialect(dialect.name)
         # An async dialect has a stand-in for its driver's module.
         self._driver = getattr(dialect.dbapi, "__name__", dialect.driver).partition(".")[0]
-        self.sight_without_routes = sight_above(self._driver)
         self._begun: object = None
         """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
         self._opened: Connection | None = None
@@ -155,12 +153,8 @@ class SqlAlchemyAdapter(Adapter):
         """See `Adapter`."""
         return connection.in_nested_transaction()
 
-    has_open_savepoint = may_be_nested
-
     def prepare(self, policy: Policy) -> None:
         """See `Adapter`."""
-        if not policy.is_process_wide:
-            return
         note_all_errors()
         if not policy.only_watches:
             route({self.package: Need.ALL, self._driver: Need.BENEATH_ORM})
@@ -168,10 +162,6 @@ class SqlAlchemyAdapter(Adapter):
     def hook(self, connection: Any, guard: Guard) -> Hooks:
         """Guard a connection or a session, blocking or async."""
         opened = self._opened or connection.connection()
-        driver: Any = opened.connection.driver_connection
-        if guard.sight is Sight.MOST and self.dialect == "sqlite" and not driver.in_transaction:
-            # The witness would begin without the write lock, and a transaction that reads first could then fail.
-            opened.exec_driver_sql("BEGIN IMMEDIATE")
         return Guarded(connection, _blocking(connection), opened, guard, self).hooks()
 
     def expire(self, connection: Any) -> None:
@@ -241,7 +231,6 @@ class AsyncSqlAlchemyAdapter(Adapter):
     package = "sqlalchemy"
     is_async = True
     can_invalidate = True
-    sight_without_routes = Sight.EVERYTHING
     expire = SqlAlchemyAdapter.expire
     is_joined = SqlAlchemyAdapter.is_joined
     after_outer_rollback = SqlAlchemyAdapter.after_outer_rollback

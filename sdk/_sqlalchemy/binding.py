@@ -36,7 +36,6 @@ from tallymq._sqlalchemy.events import (
     has_changes,
     note_all_errors,
     note_changes,
-    note_errors_of,
     note_last_check,
     note_message,
     too_late,
@@ -137,8 +136,7 @@ class Binding:
         """Add the listeners, unless this class or one of its bases is already bound."""
         if any(issubclass(self.session_class, each.session_class) for each in self._transactions.bindings):
             return
-        if self._transactions.policy.is_process_wide:
-            note_all_errors()
+        note_all_errors()
         event.listen(self.session_class, "after_begin", self._once(self._after_begin))
         event.listen(self.session_class, "before_commit", self._once(self._before_commit))
         event.listen(self.session_class, "after_flush_postexec", self._once(self._after_flush))
@@ -226,7 +224,6 @@ class Binding:
         session.info.setdefault(_ENGINES, {})[connection.engine] = connection.get_transaction()
         # The session's other engines may use autocommit, as read-only ones often do.
         if _is_for_markers(session, connection):
-            note_errors_of(connection)
             pending = self._pending(session)
             if pending is not None and pending.stops and transaction.parent is None:
                 pending.stops.append(follow(pending.savepoints, connection))

@@ -151,7 +151,7 @@ def listen(connection: Connection) -> None:
     """Add the listeners to a connection, once."""
     if connection not in _followed:
         _followed[connection] = []
-        note_errors_of(connection)
+        note_all_errors()
         listen_on(connection, "before_cursor_execute", _check, retval=True)
         listen_on(connection, "after_cursor_execute", _executed)
         listen_on(connection, "commit", _before_commit)
@@ -247,11 +247,6 @@ def _note_undone(connection: Connection, error: BaseException, statement: object
 def note_all_errors() -> None:
     """Note the driver's errors on every connection of the process."""
     patches.patch_sqlalchemy_errors(Connection, _note_undone)
-
-
-def note_errors_of(connection: Connection) -> None:
-    """Note the driver's errors on one connection."""
-    patches.patch_errors_of(connection, _note_undone)
 
 
 def _require_alive(connection: Connection) -> None:

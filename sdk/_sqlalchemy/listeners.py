@@ -85,8 +85,7 @@ class CommitListeners:
         has_worked = bool(listeners) and self._call(listeners, is_repeat=is_repeat)
         session.flush()
         self.have_run = True
-        searched = listeners if self._guard.policy.is_process_wide else []
-        self._inputs = ListenerInputs(session, searched) if has_worked or self.are_paired else None
+        self._inputs = ListenerInputs(session, listeners) if has_worked or self.are_paired else None
         if of_application(session.dispatch.after_commit):
             for state in session.identity_map.all_states():
                 loaded = {name: value for name, value in state.dict.items() if name in state.manager}

@@ -167,7 +167,6 @@ class InboxTask(Task):  # type: ignore[misc]
         policy = Policy.of(database.client().settings)._replace(expects_rollbacks=expects_rollbacks)
         guard = Guard(adapter, db, [], policy)
         try:
-            flows.run(guard.start())
             outcome = flows.run(guard.call(partial(_outcome_of, call)))
             if not guard.state.is_rolled_back:
                 flows.run(guard.finish())

@@ -14,7 +14,7 @@ from tallymq._base.flows import Flow
 from tallymq._db import errors
 from tallymq._db.adapter import Adapter, driver_adapter_of
 from tallymq._db.guard import Guard, Hooks, Policy
-from tallymq._db.guard.beneath import sight_above, watch_beneath
+from tallymq._db.guard.beneath import watch_beneath
 from tallymq._db.guard.checkpoints import Checkpoints
 from tallymq._db.guard.intercept import Stop, intercept, stop_all, unwrapped
 from tallymq._db.guard.routing import Need, route
@@ -35,7 +35,6 @@ class DjangoAdapter(Adapter):
 
     def __init__(self, dialect: str, driver: str) -> None:
         self.dialect = dialect
-        self.sight_without_routes = sight_above(driver)
         self._driver = driver
         self._has_committed = False
         self._driver_connection: object = None
@@ -73,7 +72,7 @@ class DjangoAdapter(Adapter):
 
     def prepare(self, policy: Policy) -> None:
         """See `Adapter`."""
-        if policy.is_process_wide and not policy.only_watches:
+        if not policy.only_watches:
             route({self._driver: Need.BENEATH_ORM})
 
     def hook(self, connection: BaseDatabaseWrapper, guard: Guard) -> Hooks:

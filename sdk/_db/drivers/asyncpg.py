@@ -10,10 +10,9 @@ import asyncpg  # type: ignore[import-untyped]  # asyncpg ships no types
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Guard, Hooks, Observer, Sight, checking, noting
-from tallymq._db.guard.control import ENDINGS, UNKNOWN_WRITE, Kind, parts_of
-from tallymq._db.guard.intercept import NEW_CURSOR, ROUTED_CURSOR, Stop, intercept, stop_all
-from tallymq._db.guard.undone import ended_out_of_sight
+from tallymq._db.guard import Hooks, Observer, checking, noting
+from tallymq._db.guard.control import UNKNOWN_WRITE, Kind, parts_of
+from tallymq._db.guard.intercept import ROUTED_CURSOR, intercept
 from tallymq._db.steps import Rows, Statement, with_style
 
 patches.require("asyncpg")
@@ -30,7 +29,6 @@ class AsyncpgAdapter(Adapter):
     package = "asyncpg"
     dialect = "postgresql"
     is_async = True
-    sight_without_routes = Sight.EVERYTHING
 
     def __init__(self) -> None:
         # asyncpg's own Transaction objects, so that applications can nest connection.transaction() in ours. Keyed by
@@ -93,23 +91,18 @@ class AsyncpgAdapter(Adapter):
         def execute_many(plain: Any, command: str, *arguments: object, **named: object) -> object:
             return checking(guard)(plain, command, *arguments, **named)
 
-        prefix = ROUTED_CURSOR if guard.policy.is_process_wide else NEW_CURSOR
         overrides = {
             **{name: each for name, each in guard.overrides().items() if name == "close"},
             **dict.fromkeys(_QUERIES, checking(guard)),
             **dict.fromkeys(_WRITES, noting(guard, UNKNOWN_WRITE)),
             "copy_from_query": noting(guard),
-            **patches.asyncpg_prepared_calls(prefix, run_prepared),
+            **patches.asyncpg_prepared_calls(ROUTED_CURSOR, run_prepared),
             "execute": execute,
             "executemany": execute_many,
             "cursor": cursor,
         }
-        if not guard.policy.is_process_wide:
-            overrides["prepare"] = _prepare_intercepted
-        stops = [intercept(inner, overrides, asyncpg.Connection)]
-        if isinstance(guard, Guard) and not guard.policy.is_process_wide:
-            stops.append(_refuse_unchecked_control(inner, guard))
-        return Hooks(lambda: stop_all(stops), lambda: inner.is_closed() or inner.is_in_transaction())
+        stop = intercept(inner, overrides, asyncpg.Connection)
+        return Hooks(stop, lambda: inner.is_closed() or inner.is_in_transaction())
 
     def savepoint(self, connection: Any) -> object:
         """Return a nested transaction block."""
@@ -137,22 +130,6 @@ class AsyncpgAdapter(Adapter):
     def is_ambiguous(self, error: BaseException) -> bool:
         """Decide by SQLSTATE. A lost connection is always ambiguous."""
         return not isinstance(error, asyncpg.PostgresError) or super().is_ambiguous(error)
-
-
-async def _prepare_intercepted(plain: Any, /, *arguments: object, **named: object) -> object:
-    return patches.asyncpg_intercept_prepared(await plain(*arguments, **named), plain.__self__)
-
-
-def _refuse_unchecked_control(connection: Any, guard: Guard) -> Stop:
-    """Doom the transaction if a stored execute() ends it or uses a savepoint. asyncpg tells that only afterwards."""
-
-    def logged(record: Any) -> None:
-        kinds = set() if _is_checked.get() else {each.kind for each in parts_of("postgresql", record.query)}
-        if kinds & {Kind.SAVEPOINT, Kind.ROLLBACK_TO, *ENDINGS}:
-            guard.state.refuse_with(ended_out_of_sight)
-
-    connection.add_query_logger(logged)
-    return lambda: connection.remove_query_logger(logged)
 
 
 async def _send_checked(execute: Any, /, *arguments: object, **named: object) -> object:

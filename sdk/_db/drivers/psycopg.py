@@ -14,11 +14,10 @@ from psycopg.pq import TransactionStatus
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Guard, Hooks, Observer, Sight
+from tallymq._db.guard import Guard, Hooks, Observer
 from tallymq._db.guard.control import UNKNOWN_CALL
-from tallymq._db.guard.intercept import NEW_CURSOR, ROUTED_CURSOR, Overrides, intercept, intercept_cursor, unwrapped
+from tallymq._db.guard.intercept import ROUTED_CURSOR, intercept, unwrapped
 from tallymq._db.steps import Rows, Statement, with_style
-from tallymq.exceptions import ConfigurationError
 
 patches.require("psycopg")
 
@@ -38,7 +37,6 @@ class PsycopgAdapter(Adapter):
     package = "psycopg"
     dialect = "postgresql"
     is_async = False
-    sight_without_routes = Sight.EVERYTHING
 
     def own(self, connection: Blocking) -> None:
         """Leave BEGIN and COMMIT to the steps, until `restore`."""
@@ -104,11 +102,8 @@ class PsycopgAdapter(Adapter):
             return plain(query)
 
         base = psycopg.AsyncConnection if self.is_async else psycopg.Connection
-        prefix = ROUTED_CURSOR if guard.policy.is_process_wide else NEW_CURSOR
-        overrides = {**guard.overrides(), **patches.psycopg_calls(prefix, command, start)}
-        overrides[f"{prefix}execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
-        if not guard.policy.is_process_wide:
-            overrides |= _for_new_cursors(guard, command, start)
+        overrides = {**guard.overrides(), **patches.psycopg_calls(ROUTED_CURSOR, command, start)}
+        overrides[f"{ROUTED_CURSOR}execute"] = lambda *arguments, **named: guard.run(send(*arguments, **named))
         if isinstance(guard, Guard) and not guard.only_watches:
             overrides["transaction"] = functools.partial(_transaction_async if self.is_async else _transaction, guard)
         stop = intercept(connection, overrides, base)
@@ -138,7 +133,6 @@ class AsyncPsycopgAdapter(Adapter):
     package = "psycopg"
     dialect = "postgresql"
     is_async = True
-    sight_without_routes = Sight.EVERYTHING
     in_transaction = PsycopgAdapter.in_transaction
     savepoint = PsycopgAdapter.savepoint
     is_intact = PsycopgAdapter.is_intact
@@ -179,53 +173,9 @@ class AsyncPsycopgAdapter(Adapter):
             await connection.close()
 
 
-def _for_new_cursors(guard: Observer, command: Callable[..., object], start: Callable[..., object]) -> Overrides:
-    """Return overrides that intercept the cursors which `cursor()` creates, and notice the queries of any other."""
-    is_intercepted = False
-
-    def create(plain: Any, *arguments: object, **named: object) -> object:
-        return _intercepted(plain(*arguments, **named), plain.__self__)
-
-    def start_intercepted(*arguments: object) -> object:
-        nonlocal is_intercepted
-        starting = start(*arguments)
-        is_intercepted = True
-        return starting
-
-    def start_any(plain: Callable[[], object]) -> object:
-        nonlocal is_intercepted
-        if not is_intercepted:
-            # The query's text is out of reach, and may roll a savepoint back. An ORM sees its own savepoints.
-            if isinstance(guard, Guard):
-                raise guard.state.refuse_with(_foreign_cursor)
-            guard.note(UNKNOWN_CALL)
-        is_intercepted = False
-        return plain()
-
-    return {
-        "cursor": create,
-        **patches.psycopg_calls(NEW_CURSOR, command, start_intercepted),
-        **patches.psycopg_any_query(start_any),
-    }
-
-
-def _foreign_cursor() -> ConfigurationError:
-    return ConfigurationError(
-        'With guard="connection", a cursor must come from connection.cursor() inside the block or the handler. This '
-        "query was not run, and nothing commits.",
-        hint="Write `with tally.transaction(connection) as tx, connection.cursor() as cursor:`, in that order.",
-    )
-
-
 def _plain_cursor(kind: Any, connection: Blocking | Async) -> Any:
     # A tracer may have put proxies in the place of both.
-    inner = unwrapped(connection)
-    return _intercepted(unwrapped(kind)(inner, row_factory=psycopg.rows.tuple_row), inner)
-
-
-def _intercepted(cursor: object, connection: object) -> object:
-    base = psycopg.AsyncCursor if isinstance(connection, psycopg.AsyncConnection) else psycopg.Cursor
-    return intercept_cursor(cursor, connection, unwrapped(base), "connection")
+    return unwrapped(kind)(unwrapped(connection), row_factory=psycopg.rows.tuple_row)
 
 
 @contextlib.contextmanager

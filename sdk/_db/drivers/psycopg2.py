@@ -13,7 +13,7 @@ from psycopg2.sql import Composable
 
 from tallymq._db import patches
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Hooks, Observer, Sight, noting
+from tallymq._db.guard import Hooks, Observer, noting
 from tallymq._db.guard.control import UNKNOWN_CALL, UNKNOWN_WRITE
 from tallymq._db.guard.intercept import intercept, unwrapped
 from tallymq._db.guard.undone import CAUSE_BEGIN
@@ -37,7 +37,6 @@ class Psycopg2Adapter(Adapter):
     package = "psycopg2"
     dialect = "postgresql"
     is_async = False
-    sight_without_routes = Sight.NOTHING
 
     def __init__(self) -> None:
         self._autocommit_before: weakref.WeakKeyDictionary[Connection, bool] = weakref.WeakKeyDictionary()

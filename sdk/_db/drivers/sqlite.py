@@ -8,7 +8,7 @@ from typing import Any
 
 from tallymq._base.flows import Flow
 from tallymq._db.adapter import Adapter
-from tallymq._db.guard import Hooks, Observer, Sight, checking, noting
+from tallymq._db.guard import Hooks, Observer, checking, noting
 from tallymq._db.guard.control import Kind, parts_of
 from tallymq._db.guard.intercept import intercept, unwrapped
 from tallymq._db.steps import Rows, Statement
@@ -64,7 +64,6 @@ class SqliteAdapter(Adapter):
     package = "sqlite3"
     dialect = "sqlite"
     is_async = False
-    sight_without_routes = Sight.NOTHING
     needs_mark = True
 
     def own(self, connection: sqlite3.Connection) -> None:

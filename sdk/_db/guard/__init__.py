@@ -6,7 +6,7 @@ checkpoint is real, so code that never rolls back pays for no savepoint. docs/de
 
 The *owner* of the transaction (the block, the inbox or the task worker) takes these steps:
 
-    Adapter.prepare(), BEGIN, Guard(), start(), the block's body or each call(), finish(), stop(), settle(),
+    Adapter.prepare(), BEGIN, Guard(), the block's body or each call(), finish(), stop(), settle(),
     store the messages, COMMIT
 
 The transaction has one of four states (`Status`), and never returns to an earlier one:
@@ -30,9 +30,6 @@ Invariants, unless the guard only watches (`Policy`):
    or after the application's code.
 7. `stop` removes every hook, even if it is interrupted.
 
-With `guard="connection"` the hooks may miss a commit or a rollback (`Sight`). Invariants 1, 2 and 4 then give way to a
-weaker one: if the transaction has ended, `settle` raises.
-
 A module imports only those in the rows below it, or later in its row:
 
     beneath, guard                    what the ORMs, the owner and the drivers call
@@ -42,7 +39,6 @@ A module imports only those in the rows below it, or later in its row:
     messages, swallowed, repeats      the messages that wait for COMMIT, and the publishes that fail or repeat
     commit_effects, local_settings    what else PostgreSQL's COMMIT does
     first_reads                       what else MySQL's COMMIT does: it ends the snapshot
-    unseen                            what the database tells where the hooks do not see
     routing, cpython, stored_methods  the process-wide changes of the default guard
     link, hooks, intercept            the hooked connection, the adapters' contract, and how methods are overridden
     checkpoints, savepoints, control  the guard's savepoints, the application's, and the kinds of statements
@@ -63,7 +59,7 @@ Rejected alternatives:
 """
 
 from tallymq._db.guard.guard import Guard, call_for_effect, current_guards, guard_of
-from tallymq._db.guard.hooks import FlowRunner, Hooks, Observer, Sight, checking, noting
+from tallymq._db.guard.hooks import FlowRunner, Hooks, Observer, checking, noting
 from tallymq._db.guard.policy import Policy
 
 __all__ = [
@@ -72,7 +68,6 @@ __all__ = [
     "Observer",
     "Policy",
     "FlowRunner",
-    "Sight",
     "call_for_effect",
     "checking",
     "current_guards",

@@ -9,24 +9,18 @@ from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.guard.control import WRITES, Kind, parts_of
 from tallymq._db.guard.guard import Guard
-from tallymq._db.guard.hooks import NO_HOOKS, FlowRunner, Guardable, Sight, leave, sight_of
+from tallymq._db.guard.hooks import NO_HOOKS, FlowRunner, Guardable, leave
 from tallymq._db.guard.intercept import Overrides, Stop
 from tallymq._db.guard.routing import Need, route
 from tallymq._db.guard.undone import undone
 
 
-def sight_above(driver: str) -> Sight:
-    """Return `sight_without_routes` for an ORM on this driver's package."""
-    return Sight.MOST if driver in {"sqlite3", "psycopg2"} else Sight.EVERYTHING
-
-
 def watch_beneath(guard: Guard, adapter: Guardable | None, connection: object) -> Stop:
     """Report to an ORM's guard what runs on the driver's connection, if the client has an adapter for that."""
-    if adapter is None or sight_of(adapter, guard.policy) is Sight.NOTHING:
+    if adapter is None:
         return lambda: None
-    if guard.policy.is_process_wide:
-        # `prepare` has done this, unless the ORM knows the driver under another name.
-        route({adapter.package: Need.BENEATH_ORM})
+    # `prepare` has done this, unless the ORM knows the driver under another name.
+    route({adapter.package: Need.BENEATH_ORM})
     return _Beneath(guard, adapter, connection).stop
 
 

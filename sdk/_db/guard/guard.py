@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import weakref
 from collections.abc import Callable
 from contextvars import ContextVar
@@ -12,7 +11,7 @@ from tallymq._base import flows
 from tallymq._base.flows import Flow
 from tallymq._db.guard.attempt import Attempt
 from tallymq._db.guard.history import History
-from tallymq._db.guard.hooks import UNHOOKED, FlowRunner, Guardable, Sight, leave, sight_of
+from tallymq._db.guard.hooks import FlowRunner, Guardable, leave
 from tallymq._db.guard.intercept import Overrides
 from tallymq._db.guard.link import Link, key_of
 from tallymq._db.guard.messages import Messages
@@ -21,8 +20,7 @@ from tallymq._db.guard.state import State, Status
 from tallymq._db.guard.statements import Statements
 from tallymq._db.guard.swallowed import require_no_failure
 from tallymq._db.guard.transaction import Transaction
-from tallymq._db.guard.undone import explain_early_end, explain_open_transaction
-from tallymq._db.guard.unseen import QueueLength, Witness
+from tallymq._db.guard.undone import explain_open_transaction
 
 _guards: dict[int, Guard] = {}
 """The active guards, by the key of their connection."""
@@ -67,11 +65,8 @@ class Guard:
         self.messages = Messages(queue)
         self.attempt = Attempt(policy)
         self.link = Link(adapter, connection)
-        self.sight = sight_of(adapter, policy)
-        self._witness = None if self.sight is Sight.EVERYTHING else Witness(self.link, self.sight)
-        self._queue_length = QueueLength(self.link, queue) if self.sight is Sight.NOTHING else None
         # The adapter needs the parts above, and provides an ORM's checkpoints to the parts below.
-        self.link.hooks = UNHOOKED if self.sight is Sight.NOTHING else adapter.hook(connection, self)
+        self.link.hooks = adapter.hook(connection, self)
         self.transaction = Transaction(self.link, policy, self.attempt, has_queried=has_queried)
         self.statements = Statements(self.link, self.transaction, self.messages, only_watches=self.only_watches)
         _guards[self.link.key] = self
@@ -101,34 +96,14 @@ class Guard:
     @property
     def may_have_committed(self) -> bool:
         """Whether the application may have committed out of the guard's reach."""
-        if self.only_watches or self.state.has_called_procedure:
-            return True
-        if self.policy.is_process_wide or self.policy.is_shared:
-            return False
-        return self.sight is Sight.NOTHING or self.state.has_ended
-
-    @property
-    def has_ended_out_of_sight(self) -> bool:
-        """Whether the transaction is known to be over, and the hooks have seen no error or rollback that ended it."""
-        is_explained = self.history.has_error or self.history.has_rolled_back
-        return self.sight is not Sight.EVERYTHING and self.state.has_ended and not is_explained
+        return self.only_watches or self.state.has_called_procedure
 
     # For the owner of the transaction
-
-    def start(self) -> Flow[None]:
-        """Before the application's code, have the database watch for what the hooks cannot see."""
-        if self.sight is Sight.NOTHING:
-            self.transaction.require_single("A commit that no hook can see")
-        if self._witness is not None:
-            yield from self._witness.set()
 
     def add(self, message: object) -> None:
         """Queue a message."""
         self.history.published()
-        if self._queue_length is None:
-            self.messages.queue.append(message)
-        else:
-            self._queue_length.add(message)
+        self.messages.queue.append(message)
 
     def note_message(self) -> None:
         """Record a message that a bound session or Django has queued."""
@@ -166,25 +141,13 @@ class Guard:
 
     def settle(self) -> Flow[None]:
         """After `stop`, make the list of messages final. Raise if the transaction must not commit."""
-        if self.link.adapter.is_async and not self.policy.is_process_wide:
-            # asyncpg reports the statement of a stored method only on the next turn of the loop.
-            yield asyncio.sleep(0)
-        if self._queue_length is not None:
-            self._queue_length.settle()
         self.transaction.require_committable(has_messages=bool(self.messages.queue))
         require_no_failure(self.messages.queue)
         self.attempt.report()
         yield from self.transaction.settle()
-        # A real rollback that the hooks have seen has removed the witness too. Owners have their own test for what a
-        # stored procedure has done.
-        if self._witness is not None and not (self.attempt.lacked_checkpoint or self.state.has_called_procedure):
-            yield from self._witness.require()
 
     def explain(self, error: BaseException) -> None:
         """Add a note to an error of the application that has to do with its own commits and rollbacks."""
-        if self._witness is not None and self.sight is Sight.NOTHING and self._witness.is_gone():
-            self.state.has_ended = True
-            explain_early_end(error)
         if self.history.has_committed:
             explain_open_transaction(error)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -15,16 +14,6 @@ from tallymq._db.guard.policy import Policy
 from tallymq._db.steps import Statement
 
 FlowRunner = Callable[[Flow[Any]], Any]
-
-
-class Sight(enum.Enum):
-    """What the hooks of a connection see of the program. With routed methods, they are taken to see everything."""
-
-    EVERYTHING = enum.auto()
-    MOST = enum.auto()
-    """A stored method, or a driver in C beneath an ORM, can end the transaction unseen."""
-    NOTHING = enum.auto()
-    """The driver is written in C, so the connection has no hooks."""
 
 
 @dataclass(slots=True)
@@ -43,8 +32,6 @@ class Hooks:
 
 NO_HOOKS = Hooks(stop=lambda: None, is_open=lambda: False)
 """Replaces hooks that were removed. They refer to their observer, and that cycle would keep a connection open."""
-UNHOOKED = Hooks(stop=lambda: None, is_open=lambda: True)
-"""Stands in for the hooks of a connection that cannot have any. Only its `Witness` tells whether it is open."""
 
 
 class Observer(Protocol):
@@ -69,22 +56,14 @@ class Guardable(Protocol):
     package: str
     dialect: str
     is_async: bool
-    sight_without_routes: Sight
 
     def execute(self, connection: Any, statement: Statement) -> Any: ...
 
     def mark(self) -> Statement | None: ...
 
-    def has_open_savepoint(self, connection: Any) -> bool: ...
-
     def prepare(self, policy: Policy) -> None: ...
 
     def hook(self, connection: Any, guard: Any) -> Hooks: ...
-
-
-def sight_of(adapter: Guardable, policy: Policy) -> Sight:
-    """Return what an adapter's hooks see under a policy."""
-    return Sight.EVERYTHING if policy.is_process_wide else adapter.sight_without_routes
 
 
 def leave(plain: Any, kind: object, *_error: object) -> object:

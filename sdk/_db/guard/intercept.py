@@ -9,17 +9,15 @@ from __future__ import annotations
 import functools
 import inspect
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 Overrides = Mapping[str, Callable[..., Any]]
 """By method name. Each is called with the original, bound method, and then the caller's arguments."""
 Stop = Callable[[], object]
 """Removes a hook. It may be called again, and then finishes what an interrupted call has left."""
-Cursor = TypeVar("Cursor")
 
 ROUTED_CURSOR = "cursor."
-NEW_CURSOR = "new cursor."
-"""The prefixes of the overrides of cursors' methods: for `routing`, and for `intercept_cursor`."""
+"""The prefix of the overrides of cursors' methods."""
 _IMMUTABLE_TYPE = 1 << 8
 
 active_overrides: dict[int, Overrides] = {}
@@ -54,19 +52,6 @@ def intercept(connection: object, overrides: Overrides, base: type | None = None
     return stop
 
 
-def intercept_cursor(cursor: Cursor, connection: object, base: type, attribute: str) -> Cursor:
-    """Give a new cursor a subclass that follows its connection's overrides named "new cursor.NAME", if there are any.
-
-    `attribute` holds the cursor's connection. The subclass stays, and changes nothing outside of transactions.
-    """
-    overrides = active_overrides.get(id(connection), ())
-    if names := tuple(each.removeprefix(NEW_CURSOR) for each in overrides if each.startswith(NEW_CURSOR)):
-        target = unwrapped(cursor)
-        original: Any = type(target)
-        target.__class__ = _subclass(original, base if issubclass(original, base) else original, names, attribute)
-    return cursor
-
-
 def stop_all(stops: list[Stop]) -> None:
     """Remove hooks, the newest first. Each leaves the list only once it is removed, so a second call resumes."""
     while stops:
@@ -89,15 +74,12 @@ def unwrapped(connection: Any) -> Any:
 
 
 @functools.lru_cache(maxsize=256)
-def _subclass(original: Any, base: Any, names: tuple[str, ...], connection_attribute: str = "") -> Any:
+def _subclass(original: Any, base: Any, names: tuple[str, ...]) -> Any:
     def method(owner: Any, name: str) -> Callable[..., Any]:
-        key = NEW_CURSOR + name if connection_attribute else name
-
         def call(self: Any, /, *arguments: object, **named: object) -> Any:
             plain = getattr(owner, name).__get__(self) if hasattr(owner, name) else self.__getattr__(name)
-            connection = unwrapped(getattr(self, connection_attribute)) if connection_attribute else self
             # The program may have kept the bound method beyond the transaction.
-            if (override := active_overrides.get(id(connection), {}).get(key)) is None:
+            if (override := active_overrides.get(id(self), {}).get(name)) is None:
                 return plain(*arguments, **named)
             return override(plain, *arguments, **named)
 

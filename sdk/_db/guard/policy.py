@@ -12,8 +12,6 @@ class Policy(NamedTuple):
 
     intercepts: bool = True
     """False for the client's `guard=False`."""
-    is_process_wide: bool = True
-    """False for `guard="connection"`, which routes no method."""
     expects_rollbacks: bool = False
     """Whether a call may roll back before its first commit, and so needs a checkpoint at its start. With group commit,
     that costs a round trip for every message, so a worker sets this only once it has seen its handler roll back.
@@ -26,10 +24,7 @@ class Policy(NamedTuple):
     @classmethod
     def of(cls, settings: Settings) -> Policy:
         """Return what a client's settings ask for."""
-        return cls(
-            intercepts=bool(settings.guard),
-            is_process_wide=settings.guard != "connection",
-        )
+        return cls(intercepts=bool(settings.guard))
 
     @property
     def only_watches(self) -> bool:

@@ -1,4 +1,4 @@
-"""The methods of drivers that the guard changes for the whole process, unless the client has `guard="connection"`.
+"""The methods of drivers that the guard changes for the whole process.
 
 The subclass that `intercept` gives a connection reaches neither the cursors that exist already, nor a method that the
 program has stored. The connections of sqlite3 and psycopg2, which are written in C, cannot get a subclass at all. So

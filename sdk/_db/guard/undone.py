@@ -11,7 +11,6 @@ SQLAlchemy and Django the client sees each error instead, which costs no stateme
 
 from __future__ import annotations
 
-import logging
 import re
 from collections.abc import Callable
 from contextlib import closing
@@ -21,8 +20,6 @@ from tallymq._db.errors import codes, sqlite_code
 from tallymq._db.steps import Plain, Statement
 from tallymq.exceptions import ConfigurationError
 
-log = logging.getLogger("tallymq")
-
 _SAVEPOINT = "tallymq_whole"
 MARK = Statement(f"SAVEPOINT {_SAVEPOINT}")
 CAUSE_BEGIN = Statement("SHOW transaction_isolation")
@@ -31,10 +28,6 @@ MYSQL_GIVES_UP = {1020, 1206, 1213}
 """The errors that roll back a transaction: row changed since the snapshot (MariaDB), lock table full, deadlock."""
 _WITHOUT_GUARD = "With the client's guard=False, commits are real."
 _FORBIDDEN_COMMIT = "COMMIT is left to TallyMQ"
-_OUT_OF_SIGHT = (
-    'guard="connection" cannot intercept the connections of sqlite3 and psycopg2, or a method that was stored earlier. '
-    "Remove the commit(), rollback() or `with connection:`, or use guard=True."
-)
 _NEEDS_NEW_TRANSACTION = {"25001", "42P03", 1568}
 """An active transaction and a duplicate cursor on PostgreSQL, and a transaction in progress on MySQL."""
 _NEEDS_NEW_TRANSACTION_TEXT = re.compile("(inside|within) a transaction|transaction status INTRANS")
@@ -112,28 +105,6 @@ def ended_unseen() -> ConfigurationError:
     )
     error.definite = False
     return error
-
-
-class EndedOutOfSight(ConfigurationError):
-    """With `guard="connection"`, the program has committed or rolled back where no hook could see it."""
-
-
-def ended_out_of_sight() -> EndedOutOfSight:
-    """Return that error."""
-    error = EndedOutOfSight(
-        "The program has committed or rolled back inside a block or a handler. No message was sent, but some changes "
-        "may have committed.",
-        hint=_OUT_OF_SIGHT,
-    )
-    error.definite = False
-    return error
-
-
-def explain_early_end(error: BaseException) -> None:
-    """Add a note to an error that the program has raised after such an end, and log unless nothing has committed."""
-    error.add_note(_OUT_OF_SIGHT)
-    if _FORBIDDEN_COMMIT not in str(error):
-        log.error("A transaction failed with %s, and may not be undone: %s", type(error).__name__, ended_out_of_sight())
 
 
 def has_undone(dialect: str, error: BaseException, is_open: Callable[[], bool], connection: Any) -> bool:
