@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session, SessionTransaction
 
 from tallymq._db import errors, patches
 from tallymq._db.guard import FlowRunner, Guard
-from tallymq._db.guard.control import Kind, Part, ending_in, parts_of
+from tallymq._db.guard.control import Kind, Part, ending_in, parts_of, procedure_in
 from tallymq._db.guard.intercept import Stop
 from tallymq._db.guard.savepoints import Savepoints
 from tallymq._db.guard.statements import Checked
@@ -176,7 +176,7 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
         reporting.running = checked
         statement = checked.sql
         parts = checked.parts
-    elif (ending := ending_in(parts := _parts(connection, statement))) and _has_waiting(connection):
+    elif (ending := ending_in(parts := _parts(connection, statement)) or procedure_in(parts)) and _has_waiting(connection):
         _undone.update(filter(None, [connection.get_transaction()]))
         raise early_end(ending)
     is_guarded_write = parts[0].kind is Kind.WRITE and reporting is not None and not reporting.guard.only_watches
