@@ -176,7 +176,9 @@ def _check(connection: Connection, cursor: Any, statement: str, parameters: obje
         reporting.running = checked
         statement = checked.sql
         parts = checked.parts
-    elif (ending := ending_in(parts := _parts(connection, statement)) or procedure_in(parts)) and _has_waiting(connection):
+    elif (ending := ending_in(parts := _parts(connection, statement)) or procedure_in(parts)) and _has_waiting(
+        connection
+    ):
         _undone.update(filter(None, [connection.get_transaction()]))
         raise early_end(ending)
     is_guarded_write = parts[0].kind is Kind.WRITE and reporting is not None and not reporting.guard.only_watches

@@ -28,7 +28,7 @@ from tallymq._base.records import Outgoing
 from tallymq._db import status, txn_table
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import guard_of
-from tallymq._db.guard.swallowed import FailedPublish
+from tallymq._db.guard.swallowed import FailedPublish, require_no_failure
 from tallymq._db.guard.undone import early_end, ended_unseen, undone
 from tallymq._inbox.causes import identified
 from tallymq._produce.claims import Claim
@@ -254,6 +254,7 @@ def _commit(connection: BaseDatabaseWrapper, block: _Block, queued: list[_Queued
     work.outgoing.extend(each.sent for each in queued)
     committed = _Committed(work, block.sent)
     try:
+        require_no_failure(each for _savepoints, each, *_ in connection.run_on_commit)
         client._drive(sending.store(work))
         others = [each for each in connection.run_on_commit if not isinstance(each[1], _Queued)]
         # Put our callback first, because an application callback that raises stops the callbacks after it.

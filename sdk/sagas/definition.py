@@ -219,7 +219,9 @@ def _start(
 
     def start() -> flows.Flow[str]:
         with client._transactions.publishing(connection):
-            return (yield from coordinator.start(connection, saga, lambda it: client._publish_with(connection, it, None)))
+            return (
+                yield from coordinator.start(connection, saga, lambda it: client._publish_with(connection, it, None))
+            )
 
     return start()
 
