@@ -136,7 +136,7 @@ class Tally(Registry):
         fail_fast: bool = True,
         independent_halves: bool = False,
         database_keepalive: bool = True,
-        database_tcp_timeout_s: float | None = None,
+        database_tcp_timeout_s: float | None = 30.0,
     ) -> None:
         settings = settings_of(
             url,

@@ -261,7 +261,7 @@ def settings_of(
     fail_fast: bool = True,
     independent_halves: bool = False,
     database_keepalive: bool = True,
-    database_tcp_timeout_s: float | None = None,
+    database_tcp_timeout_s: float | None = 30.0,
 ) -> Settings:
     """Validate and return the settings. Raises ConfigurationError."""
     check_after_ms = _check_after_ms_of(check_after_s)
