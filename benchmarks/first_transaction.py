@@ -12,7 +12,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Literal
 
 import psutil
 import psycopg
@@ -29,8 +28,8 @@ class Item:
         self.number = number
 
 
-def work(name: str, connect: Callable[[], object], guard: bool | Literal["connection"]) -> None:
-    with Tally("memory://", service="bench", database=connect, guard=guard) as tally:
+def work(name: str, connect: Callable[[], object]) -> None:
+    with Tally("memory://", service="bench", database=connect) as tally:
         tally.migrate()
         tally.start()
         db = connect()
@@ -40,7 +39,7 @@ def work(name: str, connect: Callable[[], object], guard: bool | Literal["connec
             tx.publish("orders", 1)
         cpu_s = time.thread_time() - began
         copied_bytes = psutil.Process().memory_full_info().uss - private_bytes
-    print(f"{name}, guard={guard!r}: {cpu_s:.2f} s of CPU, {copied_bytes / 1e6:.0f} MB copied", flush=True)
+    print(f"{name}: {cpu_s:.2f} s of CPU, {copied_bytes / 1e6:.0f} MB copied", flush=True)
 
 
 def main() -> None:
@@ -51,10 +50,9 @@ def main() -> None:
         for url in sys.argv[1:]:
             drivers |= {each.__name__: partial(each.connect, url) for each in (psycopg, psycopg2)}
         for name, connect in [*drivers.items()] * ROUNDS:
-            for guard in (True, "connection"):
-                worker = multiprocessing.get_context("fork").Process(target=work, args=(name, connect, guard))
-                worker.start()
-                worker.join()
+            worker = multiprocessing.get_context("fork").Process(target=work, args=(name, connect))
+            worker.start()
+            worker.join()
 
 
 if __name__ == "__main__":

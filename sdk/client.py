@@ -82,7 +82,9 @@ class Tally(Registry):
         credential_file: A file that holds the key or JWT instead, and may be replaced while the client runs. Without
             either argument, TALLYMQ_CREDENTIAL or TALLYMQ_CREDENTIAL_FILE is used.
         guard: Whether a commit that the program makes inside a `transaction()` block or a handler is postponed until
-            the block or handler ends. "connection" means the same as True.
+            the block or handler ends. That changes methods of the driver for the whole process. With False such a
+            commit is real, so a failure after it can separate a change from its message or its inbox row.
+            "connection" means True. See docs/guides/transactions.md.
         circuit_breaker: While the broker is known to be down, let only one publish at a time wait for it, and fail the
             others at once. An outage then cannot fill the connection pool with waiting transactions.
         fail_fast: If False, start() returns after 2 s at most although the broker is down, and the client finishes

@@ -14,7 +14,7 @@ URL = os.environ.get("TALLY", "tally://localhost:7070")
 engine = create_engine(os.environ.get("LEDGER_DATABASE", "sqlite:///ledger.db"))
 sessions = sessionmaker(engine)
 
-tally = Tally(URL, service="ledger", database=engine, guard="connection")
+tally = Tally(URL, service="ledger", database=engine)
 app = Celery("ledger", broker=URL)
 app.conf.broker_transport_options = {"transactional": Sessions(tally, sessions)}
 

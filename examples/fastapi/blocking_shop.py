@@ -27,7 +27,7 @@ def ship(message: Message, db: Session) -> None:
 
 
 def create_client() -> Tally:
-    tally = Tally(URL, service="shop", database=sessionmaker(engine, class_=Session), guard="connection")
+    tally = Tally(URL, service="shop", database=sessionmaker(engine, class_=Session))
     tally.bind(Session)
     tally.declare_topic("purchases")
     tally.consumer("purchases")(ship)

@@ -95,7 +95,7 @@ def create_app(url: str = URL, database: str = DATABASE, timeout_s: float = 10) 
         sessions = async_sessionmaker(engine)
         try:
             await create_tables(engine)
-            tally = AsyncTally(url, service="shop", database=sessions, guard="connection", timeout_s=timeout_s)
+            tally = AsyncTally(url, service="shop", database=sessions, timeout_s=timeout_s)
             async with tally:
                 tally.bind(sessions)
                 await tally.migrate()

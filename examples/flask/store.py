@@ -32,7 +32,7 @@ def create_app(**config: str) -> Flask:
     app.register_blueprint(views)
     db.init_app(app)
     with app.app_context():
-        tally = Tally(app.config["TALLYMQ_URL"], service="store", database=db.session, guard="connection")
+        tally = Tally(app.config["TALLYMQ_URL"], service="store", database=db.session)
     tally.bind(db.session)
     tally.declare_topic("orders")
     tally.consumer("orders")(ship)

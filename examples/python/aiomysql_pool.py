@@ -37,7 +37,7 @@ async def main(url: str, database: str) -> None:
         password=unquote(parts.password or ""),
         db=parts.path.removeprefix("/"),
     ) as pool:
-        async with AsyncTally(url, service="bank", database=pool, guard="connection") as tally:
+        async with AsyncTally(url, service="bank", database=pool) as tally:
             await tally.migrate()
             tally.declare_topic("transfers", order="key")
 

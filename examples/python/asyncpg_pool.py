@@ -27,7 +27,7 @@ async def credit(message: Message, db: Any) -> None:
 async def main(url: str, database: str) -> None:
     done = asyncio.Event()
     async with asyncpg.create_pool(database, min_size=1) as pool:
-        async with AsyncTally(url, service="bank", database=pool, guard="connection") as tally:
+        async with AsyncTally(url, service="bank", database=pool) as tally:
             await tally.migrate()
             tally.declare_topic("transfers", order="key")
 

@@ -30,7 +30,7 @@ async def credit(message: Message, db: Connection) -> None:
 async def main(url: str, database: str) -> None:
     done = asyncio.Event()
     async with AsyncConnectionPool[Connection](database, min_size=1, max_size=10, open=False) as pool:
-        async with AsyncTally(url, service="bank", database=pool, guard="connection") as tally:
+        async with AsyncTally(url, service="bank", database=pool) as tally:
             await tally.migrate()
             tally.declare_topic("transfers", order="key")
 

@@ -28,7 +28,7 @@ def credit(message: Message, db: Connection) -> None:
 
 def main(url: str, database: str) -> None:
     done = threading.Event()
-    with Tally(url, service="bank", database=database, guard="connection", circuit_breaker=True) as tally:
+    with Tally(url, service="bank", database=database) as tally:
         tally.migrate()
         tally.declare_topic("transfers", order="key")
 

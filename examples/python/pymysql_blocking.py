@@ -42,7 +42,7 @@ def connect(database: str) -> Connection:
 
 def main(url: str, database: str) -> None:
     done = threading.Event()
-    with Tally(url, service="bank", database=database, guard="connection", circuit_breaker=True) as tally:
+    with Tally(url, service="bank", database=database) as tally:
         tally.migrate()
         tally.declare_topic("transfers", order="key")
 

@@ -25,9 +25,7 @@ CREATE TABLE invoice (id int, state text);
 """
 
 log = logging.getLogger(__name__)
-tally = Tally(
-    os.environ["TALLYMQ_URL"], service="shop", database=os.environ["TALLYMQ_DATABASE_URL"], guard="connection"
-)
+tally = Tally(os.environ["TALLYMQ_URL"], service="shop", database=os.environ["TALLYMQ_DATABASE_URL"])
 
 
 def set_up(db: Connection) -> None:

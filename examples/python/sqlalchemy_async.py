@@ -34,7 +34,7 @@ async def main(url: str, database: str) -> None:
     done = asyncio.Event()
     engine = create_async_engine(database)
     sessions = async_sessionmaker(engine)
-    async with AsyncTally(url, service="bank", database=sessions, guard="connection") as tally:
+    async with AsyncTally(url, service="bank", database=sessions) as tally:
         await tally.migrate()
         tally.declare_topic("transfers", order="key")
         tally.bind(sessions)

@@ -34,7 +34,7 @@ def main(url: str, database: str) -> None:
     done = threading.Event()
     engine = create_engine(database)
     sessions = sessionmaker(engine)
-    with Tally(url, service="bank", database=sessions, guard="connection", circuit_breaker=True) as tally:
+    with Tally(url, service="bank", database=sessions) as tally:
         tally.migrate()
         tally.declare_topic("transfers", order="key")
         tally.bind(sessions)

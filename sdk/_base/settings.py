@@ -66,8 +66,8 @@ class Settings:
     on_rejected: OnRejected = "wait"
     service: str = ""
     """The default of `group`, and of the groups of consumers."""
-    guard: GuardMode = True
-    """Whether a commit inside a block or a handler is postponed until its end, and what may be changed to do so."""
+    guard: bool = True
+    """Whether a commit inside a block or a handler is postponed until its end."""
     circuit_breaker: bool = False
     fail_fast: bool = True
     independent_halves: bool = False
@@ -126,7 +126,7 @@ def _check_encoder(encoder: object) -> None:
 
 def _check_guard(guard: object) -> None:
     if not isinstance(guard, bool) and guard != "connection":
-        raise ConfigurationError(f'guard is True or False, or "connection", not {guard!r}.')
+        raise ConfigurationError(f"guard is True or False, not {guard!r}.")
 
 
 def _flag(name: str, value: object) -> bool:
@@ -294,7 +294,7 @@ def settings_of(
         0 if inbox_keep is None else keep_ms_of("inbox_keep", inbox_keep),
         on_rejected,
         service,
-        guard,
+        bool(guard),
         _flag("circuit_breaker", circuit_breaker),
         _flag("fail_fast", fail_fast),
         _flag("independent_halves", independent_halves),

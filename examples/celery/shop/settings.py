@@ -4,7 +4,7 @@ INSTALLED_APPS = ["shop", "tallymq.django"]
 
 CELERY_BROKER_URL = os.environ.get("TALLY", "tally://localhost:7070")
 CELERY_BROKER_TRANSPORT_OPTIONS = {"transactional": "django"}
-TALLYMQ = {"URL": CELERY_BROKER_URL, "SERVICE": "shop", "GUARD": "connection"}
+TALLYMQ = {"URL": CELERY_BROKER_URL, "SERVICE": "shop"}
 
 SECRET_KEY = "only for this example"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"

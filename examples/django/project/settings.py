@@ -15,7 +15,5 @@ USE_TZ = True
 TALLYMQ = {
     "URL": os.environ.get("TALLY", "tally://localhost:7070"),
     "SERVICE": "bank",
-    "GUARD": "connection",
-    "CIRCUIT_BREAKER": True,
     "TOPICS": {"transfers": {"order": "key"}},
 }

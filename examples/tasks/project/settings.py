@@ -3,7 +3,7 @@
 import os
 
 INSTALLED_APPS = ["tallymq.django", "tallymq.django.tasks", "shop"]
-TALLYMQ = {"URL": os.environ.get("TALLY", "tally://localhost:7070"), "SERVICE": "shop", "GUARD": "connection"}
+TALLYMQ = {"URL": os.environ.get("TALLY", "tally://localhost:7070"), "SERVICE": "shop"}
 TASKS = {
     "default": {
         "BACKEND": "tallymq.django.tasks.backend.TallyBackend",

@@ -39,7 +39,7 @@ A module imports only those in the rows below it, or later in its row:
     messages, swallowed, repeats      the messages that wait for COMMIT, and the publishes that fail or repeat
     commit_effects, local_settings    what else PostgreSQL's COMMIT does
     first_reads                       what else MySQL's COMMIT does: it ends the snapshot
-    routing, cpython, stored_methods  the process-wide changes of the default guard
+    routing, cpython, stored_methods  the process-wide changes of the drivers
     link, hooks, intercept            the hooked connection, the adapters' contract, and how methods are overridden
     checkpoints, savepoints, control  the guard's savepoints, the application's, and the kinds of statements
     policy, undone                    the owner's options, and the errors

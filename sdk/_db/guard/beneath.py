@@ -34,7 +34,6 @@ class _Beneath:
 
     def __init__(self, guard: Guard, adapter: Guardable, connection: object) -> None:
         self.run: FlowRunner = flows.run_async if adapter.is_async else flows.run
-        self.policy = guard.policy
         self._guard = guard
         self._was_open = False
         self._has_ended = False

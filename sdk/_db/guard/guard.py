@@ -60,7 +60,6 @@ class Guard:
     ) -> None:
         adapter.prepare(policy)
         self.run: FlowRunner = flows.run_async if adapter.is_async else flows.run
-        self.policy = policy
         self.only_watches = policy.only_watches
         self.messages = Messages(queue)
         self.attempt = Attempt(policy)

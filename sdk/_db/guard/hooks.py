@@ -38,7 +38,6 @@ class Observer(Protocol):
     """What a driver's hooks report to: a `Guard`, or the `_Beneath` that watches the driver for an ORM's guard."""
 
     run: FlowRunner
-    policy: Policy
 
     def overrides(self) -> Overrides:
         """Return the replacements of the methods that end a transaction."""

@@ -24,7 +24,7 @@ class Policy(NamedTuple):
     @classmethod
     def of(cls, settings: Settings) -> Policy:
         """Return what a client's settings ask for."""
-        return cls(intercepts=bool(settings.guard))
+        return cls(intercepts=settings.guard)
 
     @property
     def only_watches(self) -> bool:

@@ -33,11 +33,6 @@ def bare(runner):
 
 
 @pytest.fixture(scope="module")
-def connection_guard(runner):
-    return runner("connection", "untouched", guard="connection")
-
-
-@pytest.fixture(scope="module")
 def release(runner, tmp_path_factory):
     """Return a function that returns the Runner of a released commit."""
 

@@ -56,33 +56,6 @@ def refusal_of(driver, program, mode):
     return None
 
 
-IN_C = ("sqlite3", "psycopg2")
-OUT_OF_SIGHT = ("rollback_of_the_drivers_connection",)
-"""The programs that `guard="connection"` may fail on other drivers too."""
-SEE_STATEMENTS = ("trace_callback_set_by_the_program",)
-"""The programs that return the SQL which has run. On a driver in C, that includes the statements of a publish."""
-LOUD = ("committed or rolled back inside", "COMMIT is left to TallyMQ", "a cursor must come from", ENDS_EARLY, UNDONE)
-LOUD_IN_DRIVER = {
-    "close": "closed",
-    "explicit_begin_default": "within a transaction",
-    "explicit_begin_manual": "within a transaction",
-    "isolation_level_as_first_statement": "before any query",
-    "server_side_cursor_with_hold": "does not exist",
-    "with_connection_autocommit": "cannot be re-entered",
-}
-
-
-def is_out_of_sight(driver, program):
-    return driver in IN_C or program in OUT_OF_SIGHT
-
-
-def fails_loudly(seen, times, program=""):
-    """Return whether each call has failed with an error that names the cause, and no message was sent."""
-    texts = [*LOUD, LOUD_IN_DRIVER[program]] if program in LOUD_IN_DRIVER else LOUD
-    named = [any(text in error for text in texts) for error in seen["errors"]]
-    return named == [True] * times and seen.get("messages") == []
-
-
 def allowed_errors(program):
     """Return parts of the errors with which a generated program may be refused, although a release ran it.
 

@@ -3,7 +3,6 @@
 It is a process of its own, so that it can have other drivers or a released client. It uses only the client's public
 API. With the argument `bare` it cannot import the client, so the oracle is free of any process-wide patch.
 With `silent-handlers`, for a release whose handlers cannot publish, they use the bare driver's stand-in for `publish`.
-With `untouched`, a program crashes if the process has changed a library's class, searched the heap or used ctypes.
 After an empty line, the next program runs in a process that has had no transaction yet.
 A line with the name of a tracing agent starts that agent.
 """
@@ -14,7 +13,6 @@ import faulthandler
 import gc
 import inspect
 import json
-import logging.handlers
 import os
 import re
 import sys
@@ -28,7 +26,6 @@ from tests.sdk.catalogue import agents
 from tests.sdk.catalogue.applications import STACKS, set_up_django
 from tests.sdk.catalogue.bridge import blocking, spawn, unwrapped, wait
 from tests.sdk.catalogue.generated import Generated, Interpreter
-from tests.sdk.catalogue.untouched import Untouched
 
 DEADLINE_S = 60
 IDLE_S = 20
@@ -208,24 +205,15 @@ def observe_generated(driver, generated, url, mode, times, client_options):
     app.on_take = interpreter.connected
     run = Run(driver, interpreter.program, app, times, client_options)
     run.binds_sessions = "events" in generated.listeners
-    logged = logging.handlers.BufferingHandler(sys.maxsize)
-    if "untouched" in sys.argv:
-        logging.getLogger("tallymq").addHandler(logged)
-        app.cleanup.callback(logging.getLogger("tallymq").removeHandler, logged)
     with app.cleanup, run.client:
         if mode == "bare":
             run.bare_calls(closes="close" in generated.steps)
         else:
             getattr(run, mode)()
-        # The messages of a group that a handler has committed get one error in the log, and no dead letters.
-        for each in logged.buffer:
-            if each.levelno == logging.ERROR and "has ended the transaction of" in each.msg:
-                run.errors += [each.getMessage()] * (times - len(run.errors))
         return run.outcome() | {"state": {}}
 
 
 def main():
-    check = Untouched().check if "untouched" in sys.argv else lambda: None
     if "bare" in sys.argv:
         sys.modules["tallymq"] = None
         set_up_django([])
@@ -239,10 +227,10 @@ def main():
     while os.fork():
         if os.wait()[1]:
             sys.exit(1)
-    serve(check)
+    serve()
 
 
-def serve(check):
+def serve():
     with asyncio.Runner() as loop:
         for line in sys.stdin:
             if not line.strip():
@@ -261,7 +249,6 @@ def serve(check):
             faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
             try:
                 seen = loop.run(spawn(run)) if driver.is_async else run()
-                check()
             except Exception as error:  # noqa: BLE001 - the test shows it
                 seen = {"crash": f"{type(error).__name__}: {error}"}
                 traceback.print_exc(limit=-12)

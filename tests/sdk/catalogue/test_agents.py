@@ -8,26 +8,25 @@ import pytest
 from tests.sdk.catalogue.agents import AGENTS
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.generated import Generated
-from tests.sdk.catalogue.refusals import IN_C
 from tests.support.paths import AGENTS_FOLDER
 
 pytestmark = [pytest.mark.long, pytest.mark.needs_agents, pytest.mark.needs_mysqlclient]
 
 
-def transfer(driver, mode, guard):
+def transfer(driver, mode):
     steps = "write publish savepoint write publish undo"
-    can_commit = driver.kind != "django" and not (guard == "connection" and driver.name in IN_C)
+    can_commit = driver.kind != "django"
     return Generated(driver.name, mode, steps + " commit write publish rollback" * can_commit)
 
 
-def faults(bare, traced, guard, modes):
+def faults(bare, traced, modes):
     found = []
     for driver in STACKS.values():
-        expected = bare.observe(driver.name, transfer(driver, "bare", guard), "bare", 1)
+        expected = bare.observe(driver.name, transfer(driver, "bare"), "bare", 1)
         assert len(expected["messages"]) == 1
         for mode in modes:
-            seen = traced.observe(driver.name, transfer(driver, mode, guard), mode, 1, guard=guard)
-            found += [f"{driver.name}, {mode}, guard={guard}: {seen}"] * (seen != expected)
+            seen = traced.observe(driver.name, transfer(driver, mode), mode, 1)
+            found += [f"{driver.name}, {mode}: {seen}"] * (seen != expected)
     return found
 
 
@@ -42,7 +41,7 @@ def test_an_agent_may_start_before_or_after_the_client(runner, bare, agent, star
     traced = runner(f"{agent}_{start}", agent, code=code, module="agents" if start == "before" else "runner")
     with traced.cleanup:
         if start == "after":
-            assert faults(bare, traced, True, ["block"]) == []
+            assert faults(bare, traced, ["block"]) == []
             traced.start_agent(agent)
-        found = [each for guard in ("connection", True) for each in faults(bare, traced, guard, ["block", "handler"])]
+        found = faults(bare, traced, ["block", "handler"])
     assert not found, "\n".join(found)

@@ -12,7 +12,7 @@ from tests.compatibility.releases import VERSION_0_2, run_python
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.oldest import versions
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
-from tests.sdk.catalogue.refusals import IN_C, REFUSALS, SEE_STATEMENTS, fails_loudly, is_out_of_sight, refusal_of
+from tests.sdk.catalogue.refusals import REFUSALS, refusal_of
 from tests.support.paths import OLDEST_DRIVERS
 from tests.support.releases import RELEASES
 from tests.support.seeds import SAMPLE_SEED
@@ -123,22 +123,6 @@ def check(driver, program, faults_by_mode):
 @pytest.mark.parametrize(("driver", "program"), cases(one_driver_in_ci=True))
 def test_current(current, driver, program):
     check(driver, program, {mode: current.faults(driver, program, mode) for mode in modes_of(driver, program)})
-
-
-@pytest.mark.parametrize(("driver", "program"), cases())
-@pytest.mark.sample(60)
-def test_connection(bare, connection_guard, driver, program):
-    """With `guard="connection"`, a program runs as by default, or fails loudly if it acts out of the hooks' sight."""
-    comparison = Comparison(bare, connection_guard)
-    faults = {mode: comparison.faults(driver, program, mode) for mode in modes_of(driver, program)}
-    for mode in faults:
-        if driver in IN_C and program in SEE_STATEMENTS:
-            faults[mode] = [each for each in faults[mode] if not each.startswith("results:")]
-        if faults[mode] and is_out_of_sight(driver, program):
-            times = GROUP_SIZE if mode == "group" else 1
-            if fails_loudly(connection_guard.observe(driver, program, mode, times), times, program):
-                faults[mode] = []
-    check(driver, program, faults)
 
 
 @pytest.mark.needs_oldest_drivers

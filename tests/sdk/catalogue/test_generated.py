@@ -16,7 +16,7 @@ from tests.compatibility.releases import VERSION_0_2
 from tests.sdk.catalogue.applications import STACKS
 from tests.sdk.catalogue.generated import LISTENERS, Generated, vocabulary
 from tests.sdk.catalogue.processes import GROUP_SIZE, needs_of
-from tests.sdk.catalogue.refusals import IN_C, allowed_errors, fails_loudly, overwrites_index
+from tests.sdk.catalogue.refusals import allowed_errors, overwrites_index
 from tests.support.releases import RELEASES
 from tests.support.sdk.program_generator import Grammar
 from tests.support.seeds import SAMPLE_SEED
@@ -151,31 +151,3 @@ def test_generated(fault_of, driver, count):
             print(program, fault)
             smallest = shrink(program, fault_of)
             pytest.fail(f"Add to EXAMPLES: {smallest}, {fault_of(smallest)}", pytrace=False)
-
-
-def connection_guard_fault(program, bare, current, connection_guard):
-    """Describe how `guard="connection"` is neither like the bare driver, nor like the default, nor rightly loud."""
-    seen = observe(connection_guard, program, program.mode)
-    expected = observe(bare, program, "bare")
-    if seen == expected:
-        return None
-    may_end = not {"commit", "rollback", "duplicate", "orphan"}.isdisjoint(program.steps.split())
-    may_fail = may_end if program.driver in IN_C else program.binds_early
-    if may_fail and fails_loudly(seen, GROUP_SIZE if program.mode == "group" else 1, program.steps.split()[-1]):
-        return None
-    return None if seen == observe(current, program, program.mode) else f"{program}: {seen}, not {expected}"
-
-
-@pytest.mark.parametrize("count", [4, pytest.param(60, marks=pytest.mark.soak)])
-@pytest.mark.parametrize("driver", [pytest.param(name, marks=needs_of(each)) for name, each in STACKS.items()])
-@pytest.mark.sample(12)
-def test_the_connection_guard_is_right_or_loud(bare, current, connection_guard, driver, count):
-    chance = random.Random(f"{SAMPLE_SEED} connection {driver} {count}")
-    programs = [each for each in EXAMPLES if each.driver == driver]
-    programs += [draw_program(STACKS[driver], chance) for _ in range(count)]
-    savepoints = "publish savepoint publish savepoint publish release undo publish savepoint publish undo"
-    programs.append(Generated(driver, "handler", savepoints, binds_early=not STACKS[driver].kind))
-    if driver in ("aiosqlite", "pymysql"):
-        programs.append(Generated(driver, "group", "publish write commit", binds_early=True))
-    faults = [connection_guard_fault(each, bare, current, connection_guard) for each in programs]
-    assert not any(faults), "\n".join(filter(None, faults))

@@ -127,26 +127,6 @@ def test_an_inbox_task_takes_effect_once_and_its_retry_survives_the_rollback(sho
     assert (balance(path), shop.sent()) == (999, ["receipt"])
 
 
-def test_an_inbox_task_follows_the_guard_of_its_client(memory_broker, path):
-    engine = create_engine(f"sqlite:///{path}")
-    with Tally(memory_broker.url, service="shop", database=engine, guard="connection") as tally:
-        shop = Shop(memory_broker, tally, sessionmaker(engine))
-
-        @shop.app.task(base=InboxTask, bind=True, name="debit", shared=False)
-        def debit(self, is_beneath):
-            self.db.execute(DEBIT)
-            shop.app.send_task("receipt")
-            self.db.connection().connection.driver_connection.rollback() if is_beneath else self.db.commit()
-
-        with shop.app, shop.connection:
-            debit.delay(True)
-            assert 'guard="connection"' in str(shop.run(shop.take()).retval)
-            debit.delay(False)
-            shop.run(shop.take())
-            assert (balance(path), shop.sent()) == (999, ["receipt"])
-    engine.dispose()
-
-
 def test_reconciliation_finds_exactly_the_inbox_tasks_that_were_lost(shop, shop_client, memory_broker, path):
     def reconcile(**options):
         wait_for("the acknowledgements", lambda: not shop_client.admin.describe_group("celery").lag)

@@ -17,7 +17,7 @@ from tallymq import Tally
 from tallymq.memory import Broker
 
 sessions = sessionmaker(create_engine(sys.argv[1]).execution_options(isolation_level="SERIALIZABLE"))
-with Broker() as broker, Tally(broker.url, service="bank", database=sessions, guard="connection") as tally:
+with Broker() as broker, Tally(broker.url, service="bank", database=sessions) as tally:
     tally.bind(sessions)
     with sessions.begin() as db:
         tally.publish(db, "out", "kept")
