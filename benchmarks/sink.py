@@ -30,10 +30,11 @@ HANDLER = """
 import sys
 from tallymq import Reject, Tally
 
-server, url, sql, group, batch, concurrency = sys.argv[1:]
+server, url, sql, group, batch, concurrency, order = sys.argv[1:]
 tally = Tally(server, inbox=url)
+ordered = "key" if order == "key" else None
 
-@tally.consumer("transfers", group=group, ordered="key", group_commit=int(batch), concurrency=int(concurrency))
+@tally.consumer("transfers", group=group, ordered=ordered, group_commit=int(batch), concurrency=int(concurrency))
 def credit(message, db):
     transfer, cursor = message.json(), db.cursor()
     cursor.execute(sql, (transfer["amount"], transfer["to"]))
@@ -120,7 +121,7 @@ def main() -> None:
         cluster.create_topic(TOPIC, order="key" if given.order == "key" else None)
         asyncio.run(publish(cluster, given.count))
         sql = re.sub(r":\w+", "?" if given.database == "sqlite" else "%s", SQL)
-        handler = ["-c", HANDLER, cluster.url, bank.url(), sql, "handler", given.batch, given.concurrency]
+        handler = ["-c", HANDLER, cluster.url, bank.url(), sql, "handler", given.batch, given.concurrency, given.order]
         sink = ["-m", "tallymq.cli", "--server", cluster.addresses, "sink", TOPIC, bank.url(), "--group", "sink"]
         sink += ["--sql", SQL, "--expect-rows", "1", "--batch", given.batch, "--concurrency", given.concurrency]
         handler_rate = measure("handler", handler, cluster, db, given.count)

@@ -247,8 +247,8 @@ class SubscribeOptions(TypedDict, total=False):
 
     Attributes:
         retry: The group's retry policy on this topic. By default the stored policy is kept.
-        ordered: "key" hands over the messages of one key one after another. On a key-ordered topic it also leases
-            several of them at once, with one `attempt_token`.
+        ordered: "key" hands over the messages of one key one after another, and leases several of them at once, with
+            one `attempt_token`. Unless the consumer is a broadcast one, the topic must be key-ordered.
         lease_s: How long a message stays with a consumer that has died, 1 to 43,200. The default is 30.
         start_at: Where a new group starts: "earliest" (the default), "latest" for what is published after the start,
             or a `Time` such as "2h ago".

@@ -31,10 +31,11 @@ async def join_group(
     Return whether the group's position was fixed on every shard, as `start_at="latest"` needs.
     """
     await _require_grants(cluster, spec, deadline)
-    if spec.ordered == "key" and spec.topic not in cluster.routes.ordered_by_key:
+    if spec.ordered == "key" and not spec.takes_unordered_topic and spec.topic not in cluster.routes.ordered_by_key:
         raise ConfigurationError(
             f'ordered="key" needs a key-ordered topic, but {spec.topic!r} was created without order="key".',
-            hint="A topic's order cannot be changed. Use a new topic, or leave ordered= out.",
+            hint="A retry or a second consumer would change a key's order. Leave ordered= out, or use a new topic, "
+            "since a topic's order cannot be changed.",
         )
     if spec.tags.strip() or spec.where.strip():
         # A node of the first release would silently ignore a subscription's filter. It rejects this call instead.

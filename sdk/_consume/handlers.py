@@ -72,6 +72,8 @@ class ConsumerSpec:
     """Whether the handler is called for each message of a batch, and not once with the list."""
     bisects: bool = False
     """Whether a failed batch is halved until its bad messages are alone. Otherwise all its messages run alone."""
+    takes_unordered_topic: bool = False
+    """Whether `ordered` only groups a key's messages into batches, so that the topic need not have key order."""
     prefetch: int | None = None
     timeout_s: float | None = None
     """How long one call of the handler may take."""

@@ -433,8 +433,7 @@ class Registry(ABC):
             concurrency: Concurrent handler calls, 1 to 1,024.
             inbox: Where `db` comes from, in place of the client's `inbox`. The handler's transaction is opened and
                 committed for it, and a duplicate message is acknowledged without a call. False says that the handler is
-                meant to have no `db`, and may run twice; without False, a client with a `service` and a database warns
-                about such a handler.
+                meant to have no `db`, and may run twice. A client with a database refuses such a handler otherwise.
             batch: Pass the handler lists of up to this many messages (1 to 1,000), in one transaction. If a call fails,
                 its messages are retried in lists of one.
             group_commit: Let up to this many messages (1 to 1,000) that have already arrived share one database
@@ -449,7 +448,7 @@ class Registry(ABC):
             **options: `retry`, `ordered`, `start_at`, `tags`, `where`, `broadcast` and more: see `SubscribeOptions`.
 
         Raises:
-            ConfigurationError: An option is out of range, or the handler cannot be run.
+            ConfigurationError: An option is invalid, or the handler cannot be run or lacks both `db` and `inbox=False`.
 
         Example:
             @tally.consumer("transfers")
@@ -479,7 +478,7 @@ class Registry(ABC):
             if source is not None and not (signature.wants_database or spec.broadcast):
                 raise ConfigurationError(
                     f"The handler {name_of(handler)} of {spec.topic!r} takes no db, so its work may happen twice.",
-                    hint="Let it take (message, db), or pass inbox=False if a repeat is harmless.",
+                    hint="Let it take (message, db) and write through db, or pass inbox=False if a repeat is harmless.",
                 )
             used = source if signature.wants_database else None
             self._add(replace(spec, handler=handler, signature=signature, source=used, identify=identity_of(handler)))

@@ -72,7 +72,9 @@ def run_sink(client: Tally, database: Database, sink: Sink, listener: socket.soc
     (spec,) = client.consumers
     metrics = Metrics(spec.topic, spec.group)
     identity = SinkIdentity(database, sink.work)
-    client.consumers[0] = replace(spec, on_outcome=metrics.count, identify=identity, bisects=True)
+    client.consumers[0] = replace(
+        spec, on_outcome=metrics.count, identify=identity, bisects=True, takes_unordered_topic=True
+    )
     end, stack = threading.Event(), contextlib.AsyncExitStack()
 
     async def monitor(_runtime: object) -> None:

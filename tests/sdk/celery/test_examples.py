@@ -178,7 +178,8 @@ def test_the_tests_of_the_shop_pass_without_a_broker_and_kombu_polls_a_queue(clu
 def test_the_worker_of_django_waits_for_the_broker_and_can_be_stopped_meanwhile(processes, tmp_path):
     program = (
         "import tallymq.django; from django.core.management import call_command;"
-        "tallymq.django.consumer('orders', group='mail')(lambda message: None); call_command('tallymq_worker')"
+        "tallymq.django.consumer('orders', group='mail', inbox=False)(lambda message: None);"
+        "call_command('tallymq_worker')"
     )
     with Cluster.create(tmp_path / "node", node_count=1) as cluster:
         configure(processes, cluster.url, "half")

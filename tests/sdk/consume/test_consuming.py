@@ -112,7 +112,9 @@ def test_a_long_handler_keeps_its_lease(cluster: Cluster, topic: str) -> None:
     assert attempts == [1]
 
 
-def test_messages_of_one_key_are_handled_in_order_where_asked(cluster: Cluster, topic: str) -> None:
+def test_messages_of_one_key_are_handled_in_order_where_asked(cluster: Cluster, unique_name: str) -> None:
+    topic = unique_name
+    cluster.create_topic(topic, order="key")
     seen: dict[str, list[int]] = {}
     with Tally(cluster.url) as tally:
 

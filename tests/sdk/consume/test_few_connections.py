@@ -29,6 +29,7 @@ def tally(postgres, memory_broker, unique_name):
 @pytest.mark.parametrize("options", [{}, {"group_commit": 3}], ids=str)
 def test_workers_without_a_connection_leave_their_messages_to_the_one_that_has_it(tally, memory_broker, options):
     handled = []
+    memory_broker.create_topic("t", order="key")
     tally.consumer("t", group="g", concurrency=4, ordered="key", retry=Retry(1), **options)(
         lambda message, _db: handled.append(message.json())
     )

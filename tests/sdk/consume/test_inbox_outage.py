@@ -216,8 +216,10 @@ class Moody:
 
 
 def test_what_waits_for_the_database_is_handled_in_order(
-    cluster: Cluster, topic: str, bank: Bank, caplog: pytest.LogCaptureFixture
+    cluster: Cluster, unique_name: str, bank: Bank, caplog: pytest.LogCaptureFixture
 ) -> None:
+    topic = unique_name
+    cluster.create_topic(topic, order="key")
     connect, handled = Moody(bank("hanmeimei")), list[int]()
     with Tally(cluster.url, inbox=connect) as tally:
 

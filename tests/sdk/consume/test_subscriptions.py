@@ -2,7 +2,7 @@
 
 import pytest
 
-from tallymq import Retry, Tally
+from tallymq import ConfigurationError, Retry, Tally
 from tallymq._consume.leases import LeaseCalls
 from tallymq.exceptions import Refused
 from tallymq.proto import admin_pb2, admin_pb2_grpc
@@ -78,13 +78,17 @@ def test_consumers_that_contradict_each_other_are_warned_about(caplog, second, w
     assert warning in caplog.text
 
 
-@pytest.mark.parametrize("order", [None, "key"])
-def test_key_order_on_an_unordered_topic_is_warned_about(backend, caplog, order):
-    backend.create_topic(f"order-{order}", order=order)
+def test_key_order_is_refused_on_a_topic_without_it(backend, unique_name):
+    backend.create_topic(unique_name)
     with Tally(backend.url) as tally:
-        tally.consumer(f"order-{order}", group="g", ordered="key")(fail)
+        with pytest.raises(ConfigurationError, match="needs a key-ordered topic"):
+            tally.receive(unique_name, group="loop", ordered="key")
+        # A broadcast consumer is the only reader, and never retries.
+        tally.consumer(unique_name, broadcast=True, ordered="key")(fail)
         tally.start()
-    assert ("without `--order key`" in caplog.text) == (order is None)
+        tally.consumer(unique_name, group="g", ordered="key")(fail)
+        with pytest.raises(ConfigurationError, match="needs a key-ordered topic"):
+            tally.start()
 
 
 @pytest.mark.parametrize("start_at", ["earliest", "latest"])

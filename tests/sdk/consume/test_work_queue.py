@@ -33,7 +33,7 @@ def test_a_handler_that_hangs_holds_up_its_own_key_alone(batch: int) -> None:
             seen.setdefault(message.key, []).append(message.json())
 
     with Broker() as place, Tally(place.url) as tally:
-        place.create_topic("t", 1)
+        place.create_topic("t", 1, order="key")
         tally.consumer("t", group="g", ordered="key", concurrency=2, batch=batch)(handle)
         tally.start()
         try:

@@ -294,7 +294,9 @@ def test_the_encoder_setting_applies_and_a_decorated_async_handler_runs(django_p
     with Broker() as place, override_settings(TALLYMQ={"URL": place.url, "ENCODER": "builtins.str"}):
         DjangoBank("default", place).prepare()
         publish("transfers", {"root": 1j})
-        consumer("transfers", group="g", prefetch=1, handler_timeout_s=WAIT_S)(lambda message: handle(message))
+        consumer("transfers", group="g", inbox=False, prefetch=1, handler_timeout_s=WAIT_S)(
+            lambda message: handle(message)
+        )
         tally().start()
         place.wait_until_idle(WAIT_S)
         tally().close()
@@ -555,7 +557,8 @@ def test_a_worker_keeps_no_queries_of_earlier_messages(django_bank: DjangoBank, 
         django_bank.ask("SELECT 'logged'")
         counts.append(sum("logged" in each["sql"] for each in connections["default"].queries))
 
-    consumer("transfers", group="g", concurrency=1)((lambda message, db: count(message)) if has_inbox else count)
+    register = consumer("transfers", group="g", concurrency=1, inbox=None if has_inbox else False)
+    register((lambda message, db: count(message)) if has_inbox else count)
     with override_settings(DEBUG=True):
         django_bank.tally.publish("transfers", 1)
         django_bank.tally.publish("transfers", 2)

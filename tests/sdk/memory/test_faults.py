@@ -216,7 +216,7 @@ def test_delivered_twice_and_done_once_with_an_inbox(memory_broker: Broker, bank
     plain: list[int] = []
     with Tally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
 
-        @tally.consumer("transfers", group="plain")
+        @tally.consumer("transfers", group="plain", inbox=False)
         def note(message: Message) -> None:
             plain.append(message.attempt)
 

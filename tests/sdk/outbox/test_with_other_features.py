@@ -34,7 +34,7 @@ def test_delays_redrive_replay_and_traces_work_as_with_half_messages(cluster, to
 
     with recorded() as traces, outbox_client(cluster, path, inbox=f"sqlite:///{path}") as tally:
 
-        @tally.consumer(topic, group=f"g-{topic}", ordered="key", retry=Retry(1, "1s"), group_commit=8)
+        @tally.consumer(topic, group=f"g-{topic}", retry=Retry(1, "1s"), group_commit=8)
         def note(message, db):
             db.execute("INSERT INTO seen VALUES (?)", [message.json()])
             assert message.json() not in failing

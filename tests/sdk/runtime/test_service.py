@@ -114,11 +114,15 @@ def test_two_handlers_cannot_share_the_default_group(place, path, first, second)
         tally.consumer("transfers", group="audit")(lambda _message, _db: None)
 
 
-@pytest.mark.parametrize("inbox", [None, False])
-def test_a_handler_without_db_gets_a_warning_unless_that_is_meant(place, path, caplog, inbox):
-    with service(place.url, path) as tally:
-        tally.consumer("transfers", inbox=inbox)(lambda _message: None)
-        assert ("may happen twice" in caplog.text) == (inbox is None)
+@pytest.mark.parametrize("client", [{"service": "bank", "database": "sqlite:///b.db"}, {"inbox": "sqlite:///b.db"}])
+def test_with_a_database_a_handler_without_db_must_say_so(client):
+    tally = Tally("memory://", **client)
+    with pytest.raises(ConfigurationError, match=r"takes no db.*inbox=False"):
+        tally.consumer("transfers", group="mail")(lambda _message: None)
+    assert not tally.consumers
+    tally.consumer("transfers", group="mail", inbox=False)(lambda _message: None)
+    tally.consumer("transfers", broadcast=True)(lambda _message: None)
+    assert len(tally.consumers) == 2
 
 
 def test_only_declared_topics_and_reply_topics_are_created(place, path):

@@ -83,8 +83,10 @@ def test_a_participant_that_cannot_answer_does_not_run_and_says_why(world, lacks
         ask(world.stock_path, "DROP TABLE tallymq_barrier")
     with Tally(world.place.url, inbox=f"sqlite:///{world.stock_path}") as bare:
         tally = bare if lacks == "checker" else world.stock
-        handler = calls.append if lacks == "db" else lambda message, _db: calls.append(message)
-        tally.consumer("a", group="stock", retry=ONCE)((lambda message: handler(message)) if lacks == "db" else handler)
+        if lacks == "db":
+            tally.consumer("a", group="stock", retry=ONCE, inbox=False)(lambda message: calls.append(message))
+        else:
+            tally.consumer("a", group="stock", retry=ONCE)(lambda message, _db: calls.append(message))
         tally.start()
         world.start()
     assert (calls, world.progress.state) == ([], "stuck")
@@ -135,7 +137,7 @@ def test_the_timeline_is_bounded_and_keeps_both_ends():
 @pytest.mark.parametrize("ending", ["commit", "rollback"])
 def test_an_action_that_has_committed_a_part_is_not_declined(world, ending):
     world.declare(step("a", compensate=None))
-    stock = world.client("stock", guard="connection")
+    stock = world.client("stock", guard=False)
 
     @stock.consumer("a", group="stock")
     def act(_message, db):

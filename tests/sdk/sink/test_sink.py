@@ -169,7 +169,7 @@ def test_a_sink_warns_if_its_group_finished_messages_only_elsewhere(shop, start,
         )
         warn_of_another_database(tally, Database(shop.url), topic, topic)
     log = caplog.text + (tmp_path / "log").read_text()
-    assert [each in log for each in ("--order key", "ordered=", "its own --group")] == [True, False, False]
+    assert "its own --group" not in log
     shop.do("DELETE FROM tallymq_pruned")
     start(topic, "--into", "item")
     wait_for("the warning", lambda: "its own --group" in (tmp_path / "log").read_text())

@@ -167,7 +167,7 @@ def test_a_key_keeps_its_order_if_its_first_decision_is_lost(broker: FaultyBroke
     broker.create_topic("a", order="key")
     got: list[Message] = []
     with client(broker, lilei) as tally, closing(sqlite3.connect(lilei)) as db:
-        tally.consumer("a", group="reader")(lambda message: got.append(message))
+        tally.consumer("a", group="reader", inbox=False)(lambda message: got.append(message))
         tally.start()
         broker.on_frame = lose_first
         with tally.transaction(db) as tx:

@@ -53,13 +53,17 @@ class Seen:
         self.bodies: list[Any] = []
         self._lock = threading.Lock()
         self._tally = Tally(cluster.url, timeout_s=FOR_EVER_S)
-        self._tally.consumer(topic, group=f"g-{topic}", ordered="key", concurrency=16)(self._note)
+        self._topic = topic
 
     def _note(self, message: Message) -> None:
         with self._lock:
             self.bodies.append(message.json())
 
     def __enter__(self) -> "Seen":
+        topic = self._topic
+        order = self._tally.admin.describe_topic(topic).topic.order
+        # Without key order, only a single worker sees the messages in the order of their queue.
+        self._tally.consumer(topic, group=f"g-{topic}", ordered=order, concurrency=16 if order else 1)(self._note)
         self._tally.start()
         return self
 
