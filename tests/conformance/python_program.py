@@ -33,6 +33,9 @@ Publish = Callable[[str, str, dict[str, str]], Awaitable[None]]
 Service = dict[str, Callable[[Command], Any]]
 """The functions of a running service, by command."""
 
+STEPS = {"sql", "pool_sql", "publish", "plain_publish"}
+
+running_service: Service = {}
 queues: dict[str, asyncio.Queue[Command]] = {}
 handler_ids = (f"h{number}" for number in itertools.count(1))
 
@@ -128,17 +131,19 @@ async def obey(first_event: Command, pool: Any, db: Any, publish: Publish, ignor
     queue = queues[first_event["id"]] = asyncio.Queue()
     emit(**first_event)
     last_error: Exception = RuntimeError("the application failed")
-    while (command := await next_command(queue, ignores_cancel))["command"] in {"sql", "pool_sql", "publish"}:
+    while (command := await next_command(queue, ignores_cancel))["command"] in STEPS:
         try:
             await run_step(command, pool, db, publish)
         except Exception as error:  # noqa: BLE001 - the runner judges it
             last_error = error
-            emit("ready", id=command["id"], error=repr(error))
+            emit("ready", id=command["id"], error=f"{type(error).__name__}: {error}")
         else:
             emit("ready", id=command["id"])
     match command["command"]:
         case "return":
             return command.get("result")
+        case "return_reject":
+            return Reject("rejected")
         case "postpone":
             raise Postpone(command["delay_ms"] / 1000)
         case "decline":
@@ -156,6 +161,8 @@ async def run_step(command: Command, pool: Any, db: Any, publish: Publish) -> No
             await run_in_pool(pool, command["sql"])
         case "publish":
             await publish(command["topic"], command["key"], {"label": command["label"]})
+        case "plain_publish":
+            await running_service["send"](command)
 
 
 def client_options(settings: Command) -> dict[str, Any]:
@@ -249,6 +256,10 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
         hangs = bool(settings.get("handler_timeout_ms"))
         return await obey(event, pool, db, lambda topic, key, body: tally.publish(db, topic, body, key=key), hangs)
 
+    async def send(command: Command) -> None:
+        is_immediate = command.get("immediate", False)
+        await tally.publish(command["topic"], body_of(command), key=command["key"], immediate=is_immediate)
+
     async def flush(command: Command) -> None:
         emit("flushed", id=command["id"], finished=await tally.flush(command["timeout_ms"] / 1000))
 
@@ -266,7 +277,7 @@ async def sdk_service(settings: Command, pool: Any) -> AsyncIterator[Service]:
         yield {
             "begin": begin,
             "flush": flush,
-            "send": lambda command: tally.publish(command["topic"], body_of(command), key=command["key"]),
+            "send": send,
             "read": lambda _: run_in_pool(pool, "SELECT 1"),
             "health": lambda _: report_health(tally.health()),
         }
@@ -311,6 +322,7 @@ async def serve(open_service: Callable[[Command, Any], AbstractAsyncContextManag
                 except TallyError as error:
                     emit("start_failed", error=str(error))
                     continue
+                running_service.update(service)
                 emit("started")
                 while (command := await control.get())["command"] != "stop":
                     if command["command"] == "cancel":

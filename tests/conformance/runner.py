@@ -24,7 +24,9 @@ from tests.conformance.production import (
     handlers,
     lost_nodes,
     lost_workers,
+    mistakes,
     outages,
+    partitions,
     payloads,
     progress,
     rejections,
@@ -48,7 +50,7 @@ PRODUCTION_RULES = "docs/libraries.md"
 SCENARIOS = _scenarios_in(sending, receiving)
 PRODUCTION_SCENARIOS = _scenarios_in(
     lost_workers, lost_nodes, databases, outages, credentials, rejections, stops, handlers, runs, progress, sagas,
-    attempts, traces, payloads, renames, flushes,
+    attempts, traces, payloads, renames, flushes, mistakes, partitions,
 )  # fmt: skip
 INDEPENDENT_SCENARIOS = _scenarios_in(independent)
 NETWORK_SCENARIOS = _scenarios_in(silent_workers, forwarders, silent_nodes, thin_links)

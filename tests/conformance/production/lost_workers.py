@@ -169,17 +169,18 @@ def only_a_handlers_transaction_has_keepalives(rig: Rig) -> None:
         return found
 
     rig.start(workers=1)
-    expect("the settings by default", settings_in(rig, rig.deliver("default"), expression), "15 5 3 0")
+    expect("the settings by default", settings_in(rig, rig.deliver("default"), expression), "15 5 3 30000")
     sender = rig.program.begin("sender")
     sender.publish(rig.broker.outgoing)
     expect("a sender's settings", settings_in(rig, sender, expression), defaults)
     rig.drain()
     rig.stop()
-    expect("the settings with both off", settings_with("off", database_keepalive=False), defaults)
+    without_keepalives = settings_with("off", database_keepalive=False)
+    expect("the keepalives, if they are off", without_keepalives.split()[:-1], defaults.split()[:-1])
 
     for name, value in (("tcp_keepalives_idle", 7), ("tcp_keepalives_count", 4), ("tcp_user_timeout", 40_000)):
         rig.database.run(f"ALTER DATABASE {rig.database.name} SET {name} = {value}")
-    expect("the stricter settings", settings_with("both", database_tcp_timeout_ms=30_000), "7 5 3 30000")
+    expect("the stricter settings", settings_with("both", database_tcp_timeout_ms=20_000), "7 5 3 20000")
     expect("the stricter settings", settings_with("lax", database_tcp_timeout_ms=50_000), "7 5 3 40000")
 
 

@@ -21,12 +21,8 @@ def end_of(rig: Rig, starter: Starter, label: str) -> SagaResult:
     return rig.program.wait_for(f"the end of the saga {label}", lambda: starter.ended.get(label))
 
 
-def warnings_of_sagas(rig: Rig) -> list[str]:
-    return [line["text"] for line in rig.program.peek_all(event="log", level="warning") if "saga" in line["text"]]
-
-
 def refuse_call(handler: Transaction) -> None:
-    raise AssertionError(f"the barrier has let a command pass: {handler.event}")
+    raise AssertionError(f"a command has reached the handler: {handler.event}")
 
 
 @scenario("saga-participants")
@@ -87,56 +83,55 @@ def neither_runs_if_a_compensation_overtakes_its_action(rig: Rig) -> None:
 
 
 @scenario("saga-participants")
-def an_ordinary_handler_answers_a_command_or_warns_once(rig: Rig) -> None:
-    """In Python every handler with an inbox is a participant."""
-    labels = ("first", "second")
-    rig.start()
-    with starter_of(rig.broker_link.proxy.address, Step(rig.broker.incoming, group=rig.broker.group)) as starter:
-        for label in labels:
-            starter.start(label)
-            rig.program.handler(label=label).apply()
-        rig.drain()
-        rig.expect_handled(*labels)
-        if warnings := warnings_of_sagas(rig):
-            expect("the number of warnings", len(warnings), 1)
-        else:
-            rig.wait_for("the answers, since there was no warning", lambda: len(starter.ended) == len(labels))
+def a_handler_of_another_group_does_not_run_a_command(rig: Rig) -> None:
+    broker = rig.broker
+    broker.allow_attempts(1)
+    rig.start(topic="", saga_topics=[broker.incoming])
+    with starter_of(rig.broker_link.proxy.address, Step(broker.incoming, group="misspelt")) as starter:
+        starter.start("order")
+        rig.handle_until("a dead letter", broker.dead_letters, refuse_call)
+    assert "misspelt" in broker.dead_letters()["order"], "the error does not name the command's group"
+    rig.expect_handled(dead=("order",))
 
 
 def expect_refusal_or_answer(rig: Rig, starter: Starter, participants: list[str], *earlier: str) -> None:
-    """Let the ordinary handler of the incoming topic finish a command, and check that it takes effect once.
+    """Let a command reach the ordinary handler of the incoming topic, and check that it takes effect once.
 
     In Python every handler with an inbox is a participant, so there it answers.
     """
     broker = rig.broker
     rig.wait_for("the command", lambda: broker.stored(broker.incoming))
-    rig.drain()
+    calls = []
+
+    def apply(handler: Transaction) -> None:
+        calls.append(handler.label)
+        handler.apply()
+
+    rig.drain(apply)
     if letters := broker.dead_letters():
+        expect("the calls of a handler that is no participant", calls, [])
         assert "participant" in letters["order"].lower(), f"the error does not name the option: {letters}"
         expect("the rows", rig.database.effects(), list(earlier))
         rig.stop()
         rig.start(topic="", saga_topics=[*participants, broker.incoming])
         broker.admin.redrive_dead_letters(broker.group, broker.incoming)
         rig.drain()
-    else:
-        expect("the warnings in place of a refusal", warnings_of_sagas(rig), [])
     end_of(rig, starter, "order")
     expect("the rows", rig.database.effects(), [*earlier, "order"])
 
 
 @scenario("saga-participants")
-def an_action_whose_handler_lacks_the_option_is_rolled_back(rig: Rig) -> None:
+def an_action_whose_handler_lacks_the_option_does_not_run(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
-    step = Step(broker.incoming, group=broker.group, compensate=broker.outgoing)
-    rig.start(saga_topics=[broker.outgoing], workers=1)
-    with starter_of(rig.broker_link.proxy.address, step) as starter:
+    rig.start(workers=1)
+    with starter_of(rig.broker_link.proxy.address, Step(broker.incoming, group=broker.group)) as starter:
         starter.start("order")
-        expect_refusal_or_answer(rig, starter, [broker.outgoing])
+        expect_refusal_or_answer(rig, starter, [])
 
 
 @scenario("saga-participants")
-def a_compensation_whose_handler_lacks_the_option_is_rolled_back(rig: Rig) -> None:
+def a_compensation_whose_handler_lacks_the_option_does_not_run(rig: Rig) -> None:
     broker = rig.broker
     broker.allow_attempts(1)
     payment = Step(broker.outgoing, group=broker.group, compensate=broker.incoming)

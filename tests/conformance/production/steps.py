@@ -34,6 +34,10 @@ def publish_at_once(rig: Rig, senders: Sequence[Transaction]) -> None:
         sender.send("return")
 
 
+def logged_texts(rig: Rig, **fields: object) -> list[str]:
+    return [event["text"] for event in rig.program.peek_all(event="log", **fields)]
+
+
 def wait_health(rig: Rig, what: str, holds: Callable[[Event], object]) -> None:
     """Wait for a state of the client's health. The client must be live all the while."""
 
