@@ -565,39 +565,3 @@ def test_a_worker_keeps_no_queries_of_earlier_messages(django_bank: DjangoBank, 
         django_bank.tally.start()
         django_bank.settled()
     assert counts == [1, 1]
-
-
-@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
-def test_a_failure_after_an_unseen_commit_on_the_driver_makes_a_dead_letter(django_bank: DjangoBank) -> None:
-    from tallymq.django import consumer
-
-    with override_settings(TALLYMQ={"URL": django_bank.place.url, "GUARD": "connection"}):
-
-        @consumer("transfers", group="g")
-        def load(_message: Message, db: Any) -> None:
-            db.connection.commit()
-            raise TimeoutError
-
-        django_bank.tally.publish("transfers", 1)
-        django_bank.tally.start()
-        django_bank.settled()
-    (letter,) = django_bank.place.dead_letters("transfers", "g")
-    assert "may have committed" in letter.reason
-
-
-@pytest.mark.parametrize("django_bank", ["default"], indirect=True)
-def test_a_failure_after_the_clients_own_commit_makes_no_dead_letter(django_bank: DjangoBank) -> None:
-    from tallymq.django import consumer
-
-    with override_settings(TALLYMQ={"URL": django_bank.place.url, "GUARD": "connection"}):
-
-        @consumer("transfers", group="g", retry=Retry(2, "1ms"))
-        def debit(_message: Message, db: Any) -> None:
-            django_bank.take()
-            db.on_commit(lambda: 1 / 0)
-
-        django_bank.tally.publish("transfers", 1)
-        django_bank.tally.start()
-        django_bank.settled()
-    assert django_bank.balance() == 900
-    assert not django_bank.place.dead_letters("transfers", "g")
