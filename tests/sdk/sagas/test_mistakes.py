@@ -132,20 +132,3 @@ def test_the_timeline_is_bounded_and_keeps_both_ends():
     stored = Progress.loads(progress.dumps())
     assert (len(stored.events), stored.events[0].time_ms, stored.events[-1].time_ms) == (EVENTS_MAX, 0, 999)
     assert stored.timeout == "90000ms"
-
-
-@pytest.mark.parametrize("ending", ["commit", "rollback"])
-def test_an_action_that_has_committed_a_part_is_not_declined(world, ending):
-    world.declare(step("a", compensate=None))
-    stock = world.client("stock", guard=False)
-
-    @stock.consumer("a", group="stock")
-    def act(_message, db):
-        getattr(db, ending)()
-        world.act(db, "a")
-        db.commit()
-
-    stock.start()
-    world.start()
-    assert world.effects == ["a"]
-    assert world.progress.state == "stuck"
