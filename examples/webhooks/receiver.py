@@ -15,7 +15,7 @@ CREATE TABLE IF NOT EXISTS handled (id TEXT PRIMARY KEY);
 CREATE TABLE IF NOT EXISTS invoices (amount INTEGER);
 CREATE TABLE IF NOT EXISTS tallymq_txn (txn_id TEXT PRIMARY KEY, state INTEGER, created_ms INTEGER);
 """
-INSERT_FENCE = "INSERT OR IGNORE INTO tallymq_txn VALUES (?, 2, strftime('%s') * 1000)"
+INSERT_FENCE = "INSERT INTO tallymq_txn VALUES (?, 2, strftime('%s') * 1000) ON CONFLICT (txn_id) DO NOTHING"
 
 app = FastAPI()
 with closing(sqlite3.connect("shop.db")) as setup:

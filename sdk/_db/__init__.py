@@ -10,6 +10,7 @@ Start with `steps`: a database operation is a generator of statements, which an 
   `access` does the same for maintenance. `txn_table` has the SQL of markers and checks, and `status` answers checks
   from pg_xact_status.
 - Which database this is: `identity` compares two connections, and `lineage` tells a failover from a copy.
-- The client's tables: `migration` and `revision` create them, and `tables` checks them at startup. `visibility` and
-  `reach` detect rows that are hidden from a role or a connection, and `exposure` grants that are too wide.
+- The client's tables: `migration` and `revision` create them, and `tables` and `keys` check them at startup.
+  `visibility` and `reach` detect rows that are hidden from a role or a connection, and `exposure` grants that are
+  too wide.
 """

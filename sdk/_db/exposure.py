@@ -6,13 +6,14 @@ operator knows which roles are the application's.
 
 from __future__ import annotations
 
-from collections.abc import Container, Generator
+from collections.abc import Generator
 from dataclasses import dataclass
 from itertools import groupby
 
 from tallymq._db.steps import Rows, Statement, text
+from tallymq.databases.schema import WEB_ROLES
 
-_GRANTS = """\
+_GRANTS = f"""\
 SELECT DISTINCT COALESCE(quote_ident(rolname), 'PUBLIC'), quote_ident(nspname) || '.' || quote_ident(relname)
 FROM pg_class
 JOIN pg_namespace ON pg_namespace.oid = relnamespace
@@ -21,15 +22,13 @@ LEFT JOIN pg_roles ON pg_roles.oid = grantee
 WHERE relname ~ '^tallymq_' AND relkind IN ('r', 'p') AND pg_table_is_visible(pg_class.oid)
   AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE') AND grantee <> relowner
   AND CASE WHEN grantee = 0 THEN true
-    ELSE rolname IN ('anon', 'authenticated', 'anonymous', 'web_anon')
+    ELSE rolname IN ({WEB_ROLES})
       AND has_schema_privilege(grantee, relnamespace, 'USAGE') END
   AND (NOT relrowsecurity OR EXISTS (
     SELECT FROM pg_policy WHERE polrelid = pg_class.oid AND polpermissive AND polroles && ARRAY[0::oid, grantee]))
 ORDER BY 1, 2
-"""
-"""Grantee 0 is PUBLIC. The names are those of Supabase, Neon and PostgREST. Row-level security without a policy for
-the grantee closes a table too.
-"""
+"""  # noqa: S608 - a constant
+"""Grantee 0 is PUBLIC. Row-level security without a policy for the grantee closes a table too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,15 +39,13 @@ class Exposure:
     fix: str
 
 
-def exposures(dialect: str, only: Container[str] | None = None) -> Generator[Statement, Rows, list[Exposure]]:
+def exposures(dialect: str) -> Generator[Statement, Rows, list[Exposure]]:
     """Return the roles that should not have the rights that they have on the client's tables."""
     if dialect != "postgresql":
         return []
     found = []
     for role, rows in groupby((yield Statement(_GRANTS)).rows, key=lambda row: text(row[0])):
-        tables = [text(table) for _role, table in rows if only is None or text(table).rpartition(".")[2] in only]
-        if not tables:
-            continue
+        tables = [text(table) for _role, table in rows]
         who = "Every role" if role == "PUBLIC" else f"The role {role}, which serves the visitors of a web API,"
         problem = f"{who} has rights on {len(tables)} of TallyMQ's tables, and so may read, forge or lose messages."
         found.append(Exposure(problem, f"REVOKE ALL ON {', '.join(tables)} FROM {role}"))

@@ -201,7 +201,7 @@ def _touch(dialect: str, kind: str, name: str) -> Plain:
     now = _CLOCK_MS[dialect]
     found = yield Statement(f"SELECT {now} - until_ms FROM tallymq_relay WHERE producer_group = ?", [name])  # noqa: S608 - constants
     if not found.rows:
-        verb, ending = schema.INSERT_OR_IGNORE[dialect]
+        verb, ending = schema.insert_or_ignore(dialect, "tallymq_relay")
         columns = "producer_group, owner, token, until_ms"
         yield Statement(f"{verb} tallymq_relay ({columns}) VALUES (?, ?, {now}, {now}){ending}", [name, kind])
     elif abs(number(found.rows[0][0])) >= HEARTBEAT_S * 1000 / 2:

@@ -79,7 +79,7 @@ async def _retried(background_sql: BackgroundSql, report: Callable[[str], None])
 def _create_and_review(dialect: str, report: Callable[[str], None]) -> Generator[Statement, Rows, list[str]]:
     created = yield from _create_missing(dialect)
     try:
-        # Whether the grants on older tables are meant is for the operator to decide.
+        # New tables are closed. Whether the grants on older ones are meant is for the operator to decide.
         for each in (yield from exposures(dialect)):
             report(f"{each.problem} To end that, run: {each.fix}")
     except Exception as error:  # noqa: BLE001 - the migration itself has succeeded
@@ -100,9 +100,6 @@ def _create_missing(dialect: str) -> Generator[Statement, Rows, list[str]]:
             yield Statement(_BESIDE_MARKERS)
         for sql in (pending := (yield from _pending(dialect))):
             yield Statement(sql)
-        # Default privileges may have opened the new tables.
-        for each in (yield from exposures(dialect, only=_names(pending))):
-            yield Statement(each.fix)
         yield Statement("COMMIT")
     except Exception as error:
         if is_refusal(error) or codes(error) & _NO_PLACE or sqlite_code(original(error)) == SQLITE_READONLY:

@@ -16,6 +16,7 @@ import logging
 import secrets
 from collections.abc import Generator, Sequence
 
+from tallymq._db.keys import DUPLICATE_ENTRY, require_key
 from tallymq._db.steps import Plain, Rows, Statement, Steps, begin, now_ms, number, replicate_reads, text
 from tallymq._db.tables import is_refusal
 from tallymq.databases import schema
@@ -27,9 +28,6 @@ ASKED_MS = 86_400_000
 itself checks the transactions that are in doubt. So older markers are left in the table: asking about them would only
 delay the sweep of newer markers.
 """
-
-DUPLICATE_ENTRY = 1062
-"""MySQL's warning that INSERT IGNORE found an existing row, which is an expected result here."""
 
 
 def _read_committed(dialect: str) -> Plain:
@@ -143,8 +141,10 @@ def probe() -> Plain:
 def probe_fence(dialect: str) -> Plain:
     """Run the statements of a check and of cleanup, then roll back. The driver raises for a missing table or right.
 
-    A missing DELETE right is only logged, because checks still work without it.
+    A missing DELETE right is only logged, because checks still work without it. Raises ConfigurationError for a table
+    whose key would admit both a marker and a fence row.
     """
+    yield from require_key(dialect, "tallymq_txn")
     if dialect == "sqlite":
         # SQLite has no privileges, and the transaction that waits for this probe may hold the write lock.
         yield from probe()

@@ -204,7 +204,7 @@ def _take(
     yield taking
     if not (found := (yield query).rows):
         # Insert only if the row is missing. On MySQL the insert would lock an existing row and block other shippers.
-        verb, ending = schema.INSERT_OR_IGNORE[dialect]
+        verb, ending = schema.insert_or_ignore(dialect, "tallymq_relay")
         columns = "producer_group, owner, token, until_ms"
         yield Statement(f"{verb} tallymq_relay ({columns}) VALUES (?, '', 0, ?){ending}", [name, first_ms])
         yield taking

@@ -20,6 +20,7 @@ from tallymq._base.callables import reject_unstarted
 from tallymq._db import errors
 from tallymq._db.adapter import adapter_of, drive
 from tallymq._db.guard import Guard, Policy, guard_of
+from tallymq._db.keys import require_key
 from tallymq._db.steps import now_ms
 from tallymq._db.visibility import Unreadable
 from tallymq._inbox.bound import Blocked, Bound
@@ -69,6 +70,7 @@ class InboxTask(Task):  # type: ignore[misc]
     acks_on_failure = False
     acks_on_timeout = False
     _rolls_back = False
+    _has_checked_key = False
     _row_bound: Bound | None = None
 
     @property
@@ -145,6 +147,7 @@ class InboxTask(Task):  # type: ignore[misc]
             try:
                 guarded = partial(call, db)
                 if claim is not None:
+                    self._check_key_once(db)
                     until_committed.enter_context(claim.cause.on(db))
                     return claim.run_once(db, guarded)
                 outcome, guard = guarded()
@@ -153,6 +156,19 @@ class InboxTask(Task):  # type: ignore[misc]
                 return outcome
             finally:
                 _db.reset(token)
+
+    def _check_key_once(self, db: object) -> None:
+        """On MySQL, make the task wait while the inbox would take a duplicate. Other databases refuse the claim."""
+        adapter = adapter_of(db)
+        if self._has_checked_key or adapter.dialect != "mysql":
+            return
+        try:
+            drive(adapter, db, require_key(adapter.dialect, "tallymq_inbox"))
+        except ConfigurationError as error:
+            raise Reject(error, requeue=True) from error
+        self._has_checked_key = True
+        # The task must not inherit the snapshot of that query.
+        raise _Restart
 
     def _guarded(
         self, database: Transactional, call: Callable[[], object], duplicates: set[str], db: object
@@ -185,7 +201,7 @@ class _Repeat(Exception):
 
 
 class _Restart(Exception):
-    """The claim must start over in a new transaction: see `Horizon.check`."""
+    """The claim must start over in a new transaction, with a new snapshot: see `Horizon.check`."""
 
 
 def _outcome_of(call: Callable[[], object]) -> object:

@@ -1,4 +1,4 @@
-"""The migration operation. It runs raw SQL, because no model describes the client's tables."""
+"""The migration operations. They run raw SQL, because no model describes the client's tables or their grants."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from django.db import router
 from django.db.migrations.operations.base import Operation
 
-from tallymq.databases.schema import statements
+from tallymq.databases.schema import close_table, statements
 
 if TYPE_CHECKING:
     from django.db.backends.base.schema import BaseDatabaseSchemaEditor
@@ -54,3 +54,42 @@ class MakeTables(Operation):
     def describe(self) -> str:
         """Return the description that `migrate --plan` shows."""
         return "Create TallyMQ's missing tables and indexes"
+
+
+class CloseTable(Operation):
+    """On PostgreSQL, closes the table of a model that was just created to PUBLIC and to the roles of web APIs."""
+
+    reversible = True
+    reduces_to_sql = True
+
+    def __init__(self, model_name: str) -> None:
+        self.model_name = model_name
+
+    def state_forwards(self, app_label: str, state: ProjectState) -> None:
+        """No model changes."""
+
+    def database_forwards(
+        self,
+        app_label: str,
+        schema_editor: BaseDatabaseSchemaEditor,
+        from_state: ProjectState,
+        to_state: ProjectState,
+    ) -> None:
+        """Revoke the grants, if the project's routers have allowed the table."""
+        model = to_state.apps.get_model(app_label, self.model_name)
+        connection = schema_editor.connection
+        if connection.vendor == "postgresql" and self.allow_migrate_model(connection.alias, model):
+            schema_editor.execute(close_table(model._meta.db_table), params=None)
+
+    def database_backwards(
+        self,
+        app_label: str,
+        schema_editor: BaseDatabaseSchemaEditor,
+        from_state: ProjectState,
+        to_state: ProjectState,
+    ) -> None:
+        """Nothing: the table is dropped next."""
+
+    def describe(self) -> str:
+        """Return the description that `migrate --plan` shows."""
+        return f"Close the table of {self.model_name} to the visitors of web APIs"

@@ -125,10 +125,12 @@ def _checks(group: str) -> dict[str, Make[list[Finding]] | None]:
     """Return the checks that need only one run, by name."""
     return {
         "tables": _tables.tables,
+        "keys": _tables.keys,
         "grants": _tables.grants,
         "exposure": _tables.exposure,
         "policies": _tables.policies,
         "durability": _server.durability,
+        "order": _server.order,
         "group": partial(_lineage.other_databases, group=group),
         "stranded": partial(_backlog.stranded, group=group),
         "sagas": partial(_backlog.stuck_sagas, group=group),

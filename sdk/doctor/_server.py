@@ -1,4 +1,4 @@
-"""Checks that the server is the primary, and keeps its commits."""
+"""Checks that the server is the primary, keeps its commits, and numbers rows in order."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ from tallymq.doctor._finding import Finding, Findings
 
 _SEMI_SYNC_TIMEOUT_MS_MIN = 3_600_000
 _SQLITE_FULL, _SQLITE_EXTRA = 2, 3
+_GALERA_WAITS = 7
+"""The bits of wsrep_sync_wait for reads, updates and inserts. Any of them may begin a transaction."""
+_GROUP_WAITS = {"BEFORE", "AFTER", "BEFORE_AND_AFTER"}
 _CRASH = "so a crash can lose commits whose messages are out."
 _ASYNCHRONOUS = "Commits wait for no replica, so a failover can lose them."
 _RECONCILE = "or run `tallymq reconcile` after each failover."
@@ -29,6 +32,28 @@ def primary(dialect: str) -> Findings:
 def durability(dialect: str) -> Findings:
     """Find the settings with which a crash or a failover loses commits."""
     return {"postgresql": _postgresql, "mysql": _mysql, "sqlite": _sqlite}[dialect]()
+
+
+def order(dialect: str) -> Findings:
+    """Find a cluster whose members may number a key's rows out of order. The outbox and the relay send by that number.
+
+    A member that has not yet applied another member's row gives the next row a lower AUTO_INCREMENT id.
+    """
+    if dialect != "mysql":
+        return []
+    settings = {text(name): text(value) for name, value in (yield Statement("SHOW SESSION VARIABLES")).rows}
+    if settings.get("wsrep_on") == "ON":
+        is_safe = number(settings["wsrep_sync_wait"]) & _GALERA_WAITS == _GALERA_WAITS
+        setting = f"wsrep_sync_wait = {_GALERA_WAITS}"
+    else:
+        is_group = bool(settings.get("group_replication_group_name"))
+        is_multi_primary = is_group and settings.get("group_replication_single_primary_mode") == "OFF"
+        is_safe = not is_multi_primary or settings.get("group_replication_consistency") in _GROUP_WAITS
+        setting = "group_replication_consistency = BEFORE"
+    if is_safe:
+        return []
+    problem = "If several members of this cluster take writes, the outbox and the relay may reorder a key's messages."
+    return [Finding("order", "warning", problem, f"Set {setting} on every member, or send all writes to one member.")]
 
 
 def _risk(problem: str, fix: str) -> Finding:

@@ -1,4 +1,4 @@
-"""Checks that the client's tables exist, that its role can use all their rows, and that strangers cannot."""
+"""Checks that the client's tables exist with their keys, that its role can use all rows, and that strangers cannot."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Generator, Iterable
 
 from tallymq._db import steps, txn_table
 from tallymq._db.exposure import exposures
+from tallymq._db.keys import require_key
 from tallymq._db.reach import require_all_rows
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.tables import is_forbidden, is_refusal, misconfiguration
@@ -56,6 +57,17 @@ def tables(dialect: str) -> Findings:
     ]
 
 
+def keys(dialect: str) -> Findings:
+    """Find tables that would take a row twice."""
+    found = []
+    for table in schema.PRIMARY_KEYS:
+        try:
+            yield from require_key(dialect, table)
+        except ConfigurationError as error:
+            found.append(Finding("keys", "error", error.message, error.hint))
+    return found
+
+
 def grants(dialect: str) -> Findings:
     """Find missing rights. If there are none, run the probe of a client's start, which rolls back."""
     present = yield from existing(dialect)
@@ -67,6 +79,9 @@ def grants(dialect: str) -> Findings:
     if "tallymq_txn" in present and all(each.level != "error" for each in found):
         try:
             yield from txn_table.probe_fence(dialect)
+        except ConfigurationError:
+            # `keys` reports it.
+            pass
         except Exception as error:
             if wrong := misconfiguration(error, "tallymq_txn"):
                 found.append(Finding("grants", "error", wrong.message, wrong.hint))

@@ -45,7 +45,7 @@ def register(layout: TableLayout) -> Generator[Statement, Rows, str]:
         return known.default_group
     predecessor = None if known else (yield from _predecessor(layout))
     yield from begin_watched(layout.dialect)
-    verb, ending = schema.INSERT_OR_IGNORE[layout.dialect]
+    verb, ending = schema.insert_or_ignore(layout.dialect, "tallymq_intake")
     sql = f"{verb} tallymq_intake (source_table, producer_group, token) VALUES (?, ?, 0){ending}"
     new_group = f"relay-{secrets.token_hex(6)}"
     if not known:

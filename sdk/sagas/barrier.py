@@ -16,10 +16,11 @@ import json
 from collections.abc import Generator
 from typing import NamedTuple
 
+from tallymq._db.keys import require_duplicates
 from tallymq._db.steps import Plain, Rows, Statement, text
 from tallymq._db.visibility import Unreadable, may_have_rows, require_unfiltered
 from tallymq._inbox.locking import Locking
-from tallymq.databases.schema import INSERT_OR_IGNORE
+from tallymq.databases.schema import insert_or_ignore
 from tallymq.sagas.protocol import Command, Outcome, Phase, Reply, to_json
 from tallymq.types import Reject
 
@@ -54,9 +55,11 @@ def decline(dialect: str, command: Command, reason: str) -> Generator[Statement,
 
 
 def _insert(dialect: str, command: Command, state: Outcome, detail: str | None) -> Generator[Statement, Rows, bool]:
-    verb, ending = INSERT_OR_IGNORE[dialect]
+    verb, ending = insert_or_ignore(dialect, "tallymq_barrier")
     sql = f"{verb} tallymq_barrier (step_id, consumer_group, topic, state, detail) VALUES (?, ?, ?, ?, ?){ending}"
     inserted = yield Locking(sql, [command.step, command.group, command.topic, state.value, detail])
+    if inserted.count != 1:
+        yield from require_duplicates(dialect)
     return inserted.count == 1
 
 

@@ -17,7 +17,7 @@ from collections.abc import Collection, Generator
 from tallymq._db.steps import Rows, Statement, begin, is_readable, text
 from tallymq._db.tables import is_forbidden
 from tallymq._db.visibility import Unreadable, require_unfiltered
-from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
+from tallymq.databases.schema import IDS_MAX, insert_or_ignore
 from tallymq.sagas.progress import DONE, FAILED, SKIPPED, Progress
 from tallymq.sagas.protocol import Outcome, Phase, Reply, first_step_id, key_prefix, to_json
 from tallymq.sagas.store import NOTED_MS
@@ -116,7 +116,7 @@ class CallbackRows:
         return (yield Statement("DELETE FROM tallymq_barrier WHERE step_id = ?", [request.detail])).count == 1
 
     def _insert(self, dialect: str, key: str, state: str) -> Statement:
-        verb, ending = INSERT_OR_IGNORE[dialect]
+        verb, ending = insert_or_ignore(dialect, "tallymq_barrier")
         sql = f"{verb} tallymq_barrier (step_id, consumer_group, state, detail) VALUES (?, ?, ?, ?){ending}"
         return Statement(sql, [key, self._group, state, self._name])
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from tallymq._db.steps import Plain, Rows, Statement, begin, number, text
 from tallymq._db.visibility import Unreadable, may_have_rows
-from tallymq.databases.schema import IDS_MAX, INSERT_OR_IGNORE
+from tallymq.databases.schema import IDS_MAX, insert_or_ignore
 from tallymq.sagas.barrier import watermark_id
 from tallymq.sagas.callbacks import CallbackRows
 from tallymq.sagas.progress import DONE, FAILED
@@ -103,7 +103,7 @@ def barriers(group: str, topic: str, before_ms: int) -> OldRows:
 
 def advance_watermark(dialect: str, group: str, before_ms: int) -> Plain:
     """Record that the group's barriers of earlier sagas may be gone, unless its watermark is later already."""
-    verb, ending = INSERT_OR_IGNORE[dialect]
+    verb, ending = insert_or_ignore(dialect, "tallymq_barrier")
     key, watermark = watermark_id(group), first_step_id(before_ms)
     yield from begin(dialect)
     yield Statement(f"{verb} tallymq_barrier (step_id, consumer_group, state) VALUES (?, ?, ''){ending}", [key, group])

@@ -6,10 +6,11 @@ from collections.abc import Generator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from tallymq._db.keys import require_duplicates
 from tallymq._db.left_behind import GROUPS_MAX, Work
 from tallymq._db.steps import Plain, Rows, Statement, number, text
 from tallymq._inbox.locking import Form, Locking
-from tallymq.databases.schema import INSERT_OR_IGNORE
+from tallymq.databases.schema import insert_or_ignore
 from tallymq.proto import messaging_pb2
 from tallymq.sagas.progress import STUCK, UNFINISHED, Progress
 from tallymq.sagas.protocol import key_prefix
@@ -45,13 +46,15 @@ def _stored(row: Sequence[Any]) -> StoredSaga:
 
 def insert(dialect: str, saga: StoredSaga, now_ms: int) -> Generator[Statement, Rows, bool]:
     """Insert a saga. Return False if its key exists."""
-    verb, ending = INSERT_OR_IGNORE[dialect]
+    verb, ending = insert_or_ignore(dialect, "tallymq_saga")
     progress = saga.progress
     columns = f"{_COLUMNS}, record, saga_key, state, changed_ms"
     inserted = yield Statement(
         f"{verb} tallymq_saga ({columns}) VALUES (?, ?, ?, ?, ?, ?, ?, ?){ending}",
         [saga.group, saga.name, saga.id, progress.dumps(), saga.record, progress.key, progress.state, now_ms],
     )
+    if inserted.count != 1:
+        yield from require_duplicates(dialect)
     return inserted.count == 1
 
 

@@ -104,7 +104,7 @@ def _notice_id(group: str, topic: str) -> str:
 
 def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, before_offset: int) -> Plain:
     """Advance a queue's horizon, unless it is later already. `before_offset` is stored only for people to read."""
-    verb, ending = schema.INSERT_OR_IGNORE[dialect]
+    verb, ending = schema.insert_or_ignore(dialect, "tallymq_pruned")
     columns = "consumer_group, topic, queue, before_ms, before_offset"
     yield from begin(dialect)
     yield Statement(f"{verb} tallymq_pruned ({columns}) VALUES (?, ?, ?, 0, 0){ending}", [group, topic, queue])
@@ -122,7 +122,7 @@ def advance(dialect: str, group: str, topic: str, queue: int, before_ms: int, be
 
 def take_lease(dialect: str, group: str, topic: str, owner: str, every_ms: int) -> Generator[Statement, Rows, bool]:
     """Take or renew the lease. Return False if another pruner has it, or has finished within `every_ms`."""
-    verb, ending = schema.INSERT_OR_IGNORE[dialect]
+    verb, ending = schema.insert_or_ignore(dialect, "tallymq_pruner")
     columns = "consumer_group, topic, owner, until_ms, finished_ms"
     yield from begin(dialect)
     now_ms = yield from clock_ms(dialect)

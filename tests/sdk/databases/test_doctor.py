@@ -134,6 +134,15 @@ def test_the_printed_statements_correct_grants_and_unsafe_tables(books):
     assert errors(url) == []
 
 
+def test_a_table_without_its_key_is_found(books):
+    run(
+        books, sql("DROP TABLE tallymq_txn", "CREATE TABLE tallymq_txn (txn_id CHAR(32), state INT, created_ms BIGINT)")
+    )
+    (found,) = errors(books.url())
+    assert found.check == "keys"
+    assert found.problem.startswith("tallymq_txn lacks its primary key (txn_id)")
+
+
 @on_postgres
 async def test_policies_and_settings_are_those_of_the_role(books):
     url, role = url_of_new_role(books, "clerk")
@@ -175,11 +184,9 @@ def own_roles(books):
 @pytest.mark.long
 @pytest.mark.usefixtures("own_roles")
 def test_tables_that_visitors_may_use_are_named_and_stay_as_they_are(books, of_check, bare_cli, memory_broker, caplog):
-    defaults = "ALTER DEFAULT PRIVILEGES {} ALL ON TABLES {} anon, staff"
-    run(books, sql("CREATE ROLE anon", "CREATE ROLE staff", defaults.format("GRANT", "TO")))
-    run(books, sql("DROP TABLE tallymq_messages, tallymq_saga"))
+    grant = "GRANT ALL ON tallymq_messages, tallymq_saga TO anon, staff"
+    run(books, sql("CREATE ROLE anon", "CREATE ROLE staff", grant, "DROP TABLE tallymq_pruner"))
     migrated = bare_cli("migrate", "--apply", books.url())
-    run(books, sql(defaults.format("REVOKE", "FROM")))
     revoke = "REVOKE ALL ON public.tallymq_messages, public.tallymq_saga FROM anon"
     assert migrated.code == Exit.OK
     assert revoke in migrated.err

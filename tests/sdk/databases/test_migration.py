@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from tallymq import AsyncTally, ConfigurationError, OutcomeUnknown, Tally, Unavailable
-from tallymq.databases.schema import table_names
+from tallymq.databases.schema import statements, table_names
 from tests.support.sdk.adapters import bank_of
 from tests.support.servers import PgBouncer
 from tests.support.waiting import wait_for
@@ -77,6 +77,47 @@ def test_a_migration_that_waits_for_a_writer_lets_other_writers_pass(postgres, r
             wait_for("the migration waits", lambda: bank.ask("SELECT 1 FROM pg_locks WHERE NOT granted"))
             bank.do("SET lock_timeout = '20s'", "DELETE FROM tallymq_outbox")
         assert migrating.result() == ["tallymq_outbox_key"]
+
+
+@pytest.fixture
+def open_bank(request, tmp_path):
+    """A bank without our tables, whose new tables are granted as on Supabase, and also to the application's role."""
+    bank = bank_of(request, tmp_path, "psycopg")
+    bank.do(
+        *(f"DROP TABLE {name}" for name in table_names()),
+        "CREATE ROLE anon; CREATE ROLE authenticated; CREATE ROLE shop",
+        "ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC, anon, authenticated, shop",
+    )
+    yield bank
+    bank.do(
+        "ALTER DEFAULT PRIVILEGES REVOKE ALL ON TABLES FROM PUBLIC",
+        "DROP OWNED BY anon, authenticated, shop",
+        "DROP ROLE anon, authenticated, shop",
+    )
+
+
+def usable_by(bank, role):
+    rights = "SELECT, INSERT, UPDATE, DELETE, TRUNCATE"
+    return {
+        name
+        for name in table_names()
+        if bank.ask(f"SELECT 1 WHERE has_table_privilege('{role}', '{name}', '{rights}')")
+    }
+
+
+@pytest.mark.needs_postgres
+def test_new_tables_are_closed_to_visitors_only(open_bank):
+    migrate(open_bank.url())
+    assert usable_by(open_bank, "anon") == set()
+    assert usable_by(open_bank, "authenticated") == set()
+    assert usable_by(open_bank, "shop") == set(table_names())
+
+
+@pytest.mark.needs_postgres
+def test_the_printed_sql_closes_new_tables_and_keeps_an_operators_grant(open_bank):
+    open_bank.do(*statements("postgresql"))
+    open_bank.do("GRANT INSERT ON tallymq_messages TO authenticated", *statements("postgresql"))
+    assert usable_by(open_bank, "authenticated") == {"tallymq_messages"}
 
 
 def test_errors_name_their_cause(request, tmp_path):

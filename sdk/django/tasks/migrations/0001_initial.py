@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from django.db import migrations, models
 
+from tallymq.django.operations import CloseTable
+
 
 class Migration(migrations.Migration):
     """The first migration."""
@@ -37,4 +39,5 @@ class Migration(migrations.Migration):
                 "indexes": [models.Index(fields=["status", "finished_at"], name="tallymq_task_finished")],
             },
         ),
+        CloseTable("TaskRecord"),
     ]
