@@ -28,6 +28,17 @@ ANSWER_S = 5.0
 """How long a node may take to answer, beyond the read's own wait, before the next node is asked."""
 
 
+def first_read(spec: ConsumerSpec) -> messaging_pb2.ReadRequest:
+    """Return the request for the messages that a consumer's filter admits, from its starting position."""
+    return messaging_pb2.ReadRequest(
+        topic=spec.topic,
+        start_at_earliest=spec.from_start,
+        start_at_time_ms=spec.start_at_ms,
+        tags=spec.tags,
+        where=spec.where,
+    )
+
+
 class BroadcastBuffer:
     """Offers the methods of `Buffer` and of its subscription. Belongs to the engine's loop."""
 
@@ -35,13 +46,7 @@ class BroadcastBuffer:
         self._cluster = cluster
         self._topic = spec.topic
         self._held_max = spec.prefetch or max(PREFETCH_DEFAULT, 2 * spec.concurrency * spec.batch)
-        self._request = messaging_pb2.ReadRequest(
-            topic=spec.topic,
-            start_at_earliest=spec.from_start,
-            start_at_time_ms=spec.start_at_ms,
-            tags=spec.tags,
-            where=spec.where,
-        )
+        self._request = first_read(spec)
         self.prefetch = Prefetch(spec)
         self.subscription = self
         self.held: dict[Leased, Work] = {}

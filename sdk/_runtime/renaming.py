@@ -5,29 +5,46 @@ and the inbox rows of the old group would not apply to it.
 
 The check must end before the consumer subscribes. That gives the group a position, and the broker never calls it new
 again.
+
+The inbox has no index by topic and may be huge, so every query is a bounded read of its primary key, (consumer_group,
+message_id). The check skips from group to group, and reads the first rows of each. That settles a small group. For a
+larger one, it looks up the ids of the messages that the consumer would get first, and asks whether the group has pruned
+rows of the topic.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Collection, Generator
+from collections.abc import Collection, Generator, Sequence
 from concurrent.futures import Executor
+from contextlib import suppress
+from functools import partial
 
+from tallymq._consume.broadcast import READ, first_read
 from tallymq._consume.handlers import ConsumerSpec
-from tallymq._db.background_sql import BackgroundSql
-from tallymq._db.errors import is_timeout
+from tallymq._consume.received import message_of
+from tallymq._db.background_sql import BackgroundSql, Make, Result
 from tallymq._db.sources import Source, without_sessions
 from tallymq._db.steps import Rows, Statement, text
 from tallymq._db.tables import misconfiguration
+from tallymq._db.visibility import Unreadable
+from tallymq._inbox.sql.pruning import horizons_for_consumer
 from tallymq._transport.access import ClusterAccess
 from tallymq._transport.channel import ADMIN
+from tallymq.databases import schema
 from tallymq.exceptions import ConfigurationError, TallyError, Unavailable
 from tallymq.proto import admin_pb2 as pb
+from tallymq.proto import messaging_pb2
 
 log = logging.getLogger("tallymq")
 
 ASK_S_MAX = 2.0
+ROWS_MAX = 1_000
+"""The most inbox rows that are read of one group."""
+
+_NEXT_GROUP = "SELECT consumer_group FROM tallymq_inbox WHERE consumer_group > ? ORDER BY consumer_group LIMIT 1"
+_FIRST_TOPICS = "SELECT topic FROM tallymq_inbox WHERE consumer_group = ? ORDER BY message_id LIMIT ?"
 
 
 class CheckPostponed(Unavailable):
@@ -44,11 +61,9 @@ class CheckPostponed(Unavailable):
 class RenameCheck:
     """Checks the consumers of one attempt to start. They share the broker's answer, since they share a default."""
 
-    def __init__(self, cluster: ClusterAccess, executor: Executor, attempt_s: float) -> None:
+    def __init__(self, cluster: ClusterAccess, executor: Executor) -> None:
         self._cluster = cluster
         self._executor = executor
-        self._search_s_min = attempt_s / 8
-        """Half the time that a search usually gets. A shorter one that times out says nothing of the inbox's size."""
         self._started: set[str] | None = None
         """The topics that the default group has begun to read. None until the broker was asked."""
         self._is_complete = False
@@ -59,14 +74,14 @@ class RenameCheck:
     ) -> None:
         """Raise ConfigurationError if a default group is new to a topic that the inbox knows under another group.
 
-        `own` are the groups in which this program consumes the topic. Raises CheckPostponed.
+        `own` are the groups in which this program consumes the topic. Raises CheckPostponed, and TallyError if the
+        topic cannot be read.
         """
         source = _inbox_to_check(spec)
         if source is None:
             return
         if self._started is None:
             self._started = await self._started_topics(spec.group, min(ASK_S_MAX, timeout_s / 2))
-        # The inbox has no index by topic, so it is queried only if the group may be new to the topic.
         if spec.topic in self._started:
             return
         if not has_database:
@@ -96,24 +111,37 @@ class RenameCheck:
         return {each.topic for each in reply.group.queues if not each.unstarted}
 
     async def _other_group(self, source: Source, spec: ConsumerSpec, own: Collection[str], timeout_s: float) -> str:
+        """Return a group that has applied messages of the topic, or "" if none has or the consumer's own group has."""
+        found = await self._query(source, spec, lambda _dialect: _read_first_rows(spec, own), timeout_s)
+        if large := [group for group, has_applied in found.items() if has_applied is None]:
+            ids = await self._first_ids(spec, timeout_s / 2)
+            found |= await self._query(source, spec, partial(_look_up, spec.topic, large, ids), timeout_s / 2)
+        if found.get(spec.group):
+            return ""
+        return next((group for group, has_applied in found.items() if has_applied), "")
+
+    async def _first_ids(self, spec: ConsumerSpec, timeout_s: float) -> list[str]:
+        """Return the ids of the first messages that a new group would get. The read gives the group no position."""
+        request = first_read(spec)
+        request.records_max = schema.IDS_MAX
+        reply = await self._cluster.call(READ, request, messaging_pb2.ReadReply, timeout_s)
+        return [
+            message_of(delivery, number, record).id
+            for delivery in reply.deliveries
+            for number, record in enumerate(delivery.records.records)
+        ]
+
+    async def _query(self, source: Source, spec: ConsumerSpec, make: Make[Result], timeout_s: float) -> Result:
         try:
             async with asyncio.timeout(timeout_s):
-                return await BackgroundSql(source, self._executor).run(lambda _dialect: _read_other_group(spec, own))
+                return await BackgroundSql(source, self._executor).run(make)
         except ConfigurationError:
             raise
         except Exception as error:
             if wrong := misconfiguration(error, "tallymq_inbox"):
                 raise wrong from error
-            if not isinstance(error, TimeoutError) and not is_timeout(error):
-                log.warning("The inbox cannot be read now: %s: %s", type(error).__name__, error)
-                raise CheckPostponed(spec, "database") from error
-            if timeout_s < self._search_s_min:
-                # The attempt has spent its time on something else, such as a broker that has only just come back.
-                raise CheckPostponed(spec, "database") from error
-        # The inbox has just answered a probe, so it is too large to scan, and a repeat would never end either. After a
-        # rename the scan is short, because it stops at the old group's first row.
-        log.warning("The inbox could not be searched in time for another group's rows of %s", spec.topic)
-        return ""
+            log.warning("The inbox cannot be read now: %s: %s", type(error).__name__, error)
+            raise CheckPostponed(spec, "database") from error
 
 
 def _inbox_to_check(spec: ConsumerSpec) -> Source | None:
@@ -126,10 +154,41 @@ def _inbox_to_check(spec: ConsumerSpec) -> Source | None:
         return None
 
 
-def _read_other_group(spec: ConsumerSpec, own: Collection[str]) -> Generator[Statement, Rows, str]:
-    """Return a group that has rows of the topic, or "" if there is none or the consumer's own group has some."""
-    select = "SELECT consumer_group FROM tallymq_inbox WHERE topic = ? AND consumer_group {} LIMIT 1"
-    if (yield Statement(select.format("= ?"), [spec.topic, spec.group])).rows:
-        return ""
-    others = yield Statement(select.format(f"NOT IN ({', '.join('?' * len(own))})"), [spec.topic, *own])
-    return text(others.rows[0][0]) if others.rows else ""
+def _read_first_rows(spec: ConsumerSpec, own: Collection[str]) -> Generator[Statement, Rows, dict[str, bool | None]]:
+    """Return whether each group has rows of the topic. None says that the group is too large to tell."""
+    groups = []
+    # The empty name, which the walk skips, has only the pruner's notices.
+    group = ""
+    while following := (yield Statement(_NEXT_GROUP, [group])).rows:
+        group = text(following[0][0])
+        if group not in own:
+            groups.append(group)
+    found: dict[str, bool | None] = {}
+    for group in groups:
+        found[group] = yield from _has_topic(group, spec.topic)
+    # The consumer's own rows matter only to clear a suspicion.
+    if any(has_applied is not False for has_applied in found.values()):
+        found[spec.group] = yield from _has_topic(spec.group, spec.topic)
+    return found
+
+
+def _has_topic(group: str, topic: str) -> Generator[Statement, Rows, bool | None]:
+    rows = (yield Statement(_FIRST_TOPICS, [group, ROWS_MAX])).rows
+    if any(text(name) == topic for (name,) in rows):
+        return True
+    return False if len(rows) < ROWS_MAX else None
+
+
+def _look_up(
+    topic: str, groups: Sequence[str], ids: Sequence[str], dialect: str
+) -> Generator[Statement, Rows, dict[str, bool]]:
+    """Return whether each group has applied one of these messages, or has pruned its rows of the topic."""
+    found = dict.fromkeys(groups, False)
+    for group in groups:
+        if ids and (yield Statement(*schema.select_inbox(group, ids))).rows:
+            found[group] = True
+            continue
+        # Pruning is optional, and so is the right to read its table.
+        with suppress(Unreadable):
+            found[group] = bool((yield from horizons_for_consumer(dialect, group, topic)))
+    return found

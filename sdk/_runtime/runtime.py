@@ -240,7 +240,7 @@ class Runtime:
                 ) from None
         await self._topics.ensure_all(deadline)
         self._share_pools()
-        await self._start_consumers(RenameCheck(self.cluster, self._executor, timeout_s), deadline, probe_s)
+        await self._start_consumers(RenameCheck(self.cluster, self._executor), deadline, probe_s)
         self._has_started = True
         has_nodes = self.cluster.settings.transport.has_nodes
         if self._watches_broker and has_nodes and not (self._broker_watch or self._closing):

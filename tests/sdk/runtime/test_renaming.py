@@ -1,6 +1,5 @@
 """A service that starts on its old database under a new name applies no message again."""
 
-import asyncio
 import sqlite3
 import threading
 from contextlib import closing
@@ -8,7 +7,10 @@ from contextlib import closing
 import pytest
 
 from tallymq import ConfigurationError, Tally, Unavailable
+from tallymq._runtime import renaming
+from tallymq._runtime.renaming import ROWS_MAX
 from tests.support.faulty_broker import FaultyBroker
+from tests.support.sdk.adapter_clients import Running, only, publish
 from tests.support.sdk.banks import ask, balance
 from tests.support.waiting import WAIT_S, wait_for
 
@@ -170,33 +172,17 @@ def test_a_broker_that_cannot_answer_refuses_no_group_that_has_run(place, path, 
         wait_for("its backlog", lambda: ask(path, "SELECT 1 FROM tallymq_inbox WHERE consumer_group = 'audit'"))
 
 
-@pytest.fixture
-def slow_search(path):
-    """Return a function that connects, and an event until which a search for other groups' rows does not end."""
+@pytest.mark.long
+def test_a_search_that_times_out_is_repeated(place, path, consume):
+    consume("old")
     is_quick = threading.Event()
 
     def connect():
         db = sqlite3.connect(path, timeout=30)
-        db.set_trace_callback(lambda sql: "consumer_group NOT IN" in sql and is_quick.wait(WAIT_S))
+        db.set_trace_callback(lambda sql: "consumer_group >" in sql and is_quick.wait(WAIT_S))
         return db
 
-    yield connect, is_quick
-    is_quick.set()
-
-
-@pytest.mark.long
-def test_a_start_that_has_little_time_left_repeats_the_search(place, path, consume, slow_search):
-    consume("old")
-    connect, is_quick = slow_search
-
-    async def late_broker(method):
-        if method == "CreateTopic":
-            place.on_call = None
-            await asyncio.sleep(1.1)
-
-    place.on_call = late_broker
     with Tally(place.url, service="new", database=connect, timeout_s=2) as tally:
-        tally.declare_topic("receipts")
         tally.consumer("transfers")(credit)
         tally.start()
         assert names(tally, "waits for the database")
@@ -205,12 +191,70 @@ def test_a_start_that_has_little_time_left_repeats_the_search(place, path, consu
     assert balance(path) == 1100
 
 
+def fill(path, group, count=2 * ROWS_MAX):
+    """Give a group rows of another topic, whose ids come before those of real messages."""
+    with closing(sqlite3.connect(path)) as db, db:
+        rows = [(group, f"{number:032x}") for number in range(count)]
+        db.executemany("INSERT INTO tallymq_inbox VALUES (?, ?, 'clicks', 0, 0, 0)", rows)
+
+
+def test_a_rename_is_found_behind_many_rows_of_another_topic(path, consume):
+    consume("old")
+    fill(path, "old")
+    with pytest.raises(ConfigurationError, match='group="old" to continue'):
+        consume("new")
+
+
+def test_a_rename_is_found_in_a_large_inbox_whose_rows_of_the_topic_are_pruned(path, consume):
+    consume("old")
+    prune(path, "old")
+    fill(path, "old")
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute("INSERT INTO tallymq_pruned VALUES ('old', 'transfers', 0, 1, 1)")
+    with pytest.raises(ConfigurationError, match='group="old" to continue'):
+        consume("new")
+
+
+def test_the_work_of_a_new_handlers_start_does_not_grow_with_a_shared_inbox(place, path):
+    steps = []
+
+    def connect():
+        db = sqlite3.connect(path, timeout=30)
+        db.set_progress_handler(lambda: steps.append(1), 1_000)
+        return db
+
+    def steps_of_start(topic):
+        steps.clear()
+        with Tally(place.url, service="bank", database=connect) as tally:
+            tally.consumer(topic)(credit)
+            tally.publish(topic, 100)
+            tally.start()
+            place.wait_until_idle()
+        return len(steps)
+
+    for group in ("audit", "bank"):
+        fill(path, group)
+    in_small_inbox = steps_of_start("transfers")
+    for group in ("audit", "bank"):
+        prune(path, group)
+        fill(path, group, 10 * ROWS_MAX)
+    assert steps_of_start("refunds") < 2 * in_small_inbox
+    assert balance(path) == 1200
+
+
 @pytest.mark.long
-def test_a_new_group_starts_if_the_inbox_is_too_large_to_search(place, path, slow_search, caplog):
-    connect, _ = slow_search
-    with Tally(place.url, service="bank", database=connect, timeout_s=2) as tally:
-        tally.consumer("transfers")(credit)
-        tally.start()
-        tally.publish("transfers", 100)
-        wait_for("the transfer", lambda: balance(path) == 1100)
-    assert "could not be searched in time" in caplog.text
+@only("psycopg", "asyncpg", "pymysql")
+async def test_a_rename_is_found_in_a_large_inbox_on_each_database(kit, place, monkeypatch):
+    monkeypatch.setattr(renaming, "ROWS_MAX", 1)
+    kit.bank.ask(f"INSERT INTO tallymq_inbox VALUES ('old', '{0:032x}', 'clicks', 0, 0, 0) RETURNING 1")
+
+    async def start(service):
+        tally = kit.client(place.url, service=service, database=kit.where)
+        tally.consumer("transfers")(kit.handler(lambda _messages: None, batch=False))
+        async with Running(tally, kit):
+            await publish(kit, tally, 1)
+            await place.until_idle(WAIT_S)
+
+    await start("old")
+    with pytest.raises(ConfigurationError, match='group="old" to continue'):
+        await start("new")
