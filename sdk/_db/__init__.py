@@ -6,6 +6,7 @@ Start with `steps`: a database operation is a generator of statements, which an 
   the application's objects. `drivers` has the adapters, `patches` their uses of private APIs, and `errors` classifies
   what they raise.
 - The application's transactions: `guard` moves their commits to the end. `lexer` reads their SQL.
+  `durability` syncs their commits on SQLite.
 - The client's own work: `background_sql` runs checks and cleanup on separate connections, which `preparing` speeds up.
   `access` does the same for maintenance. `txn_table` has the SQL of markers and checks, and `status` answers checks
   from pg_xact_status.

@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 
 from tallymq._base import flows
 from tallymq._base.flows import Flow
-from tallymq._db import errors
+from tallymq._db import durability, errors
 from tallymq._db.guard import Hooks, Policy, undone
 from tallymq._db.guard.routing import Need, route
 from tallymq._db.steps import Rows, Statement
@@ -90,6 +90,10 @@ class Adapter(ABC):
     def rollback(self, connection: Any) -> Any:
         """Roll the open transaction back."""
         return connection.rollback()
+
+    def sync(self, file: str) -> Any:
+        """After COMMIT, sync an SQLite database without blocking an event loop: see `durability`."""
+        return asyncio.to_thread(durability.sync, file) if self.is_async else durability.sync(file)
 
     def close(self, connection: Any) -> Any:
         """Close one of the client's own connections."""

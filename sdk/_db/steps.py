@@ -12,6 +12,7 @@ from tallymq._db.tables import MYSQL_READ_ONLY, is_refusal
 LOCK_TIMEOUT_S = 1
 """How long the INSERT of a fence row waits for a running transaction. MySQL accepts only whole seconds."""
 
+_SQLITE_NORMAL_OR_FULL = {1, 2}
 _IS_READABLE = {
     "sqlite": "SELECT 1 FROM sqlite_master WHERE name = '{}'",
     "postgresql": "SELECT 1 WHERE has_table_privilege(to_regclass('{}'), 'SELECT')",
@@ -66,6 +67,9 @@ def begin(dialect: str) -> Generator[Statement, Rows, None]:
     """Begin one of the client's own transactions, with a short lock timeout. Raises ReadOnlyServer."""
     if dialect == "sqlite":
         yield Statement(f"PRAGMA busy_timeout = {LOCK_TIMEOUT_S * 1000}")
+        # Only EXTRA makes a commit survive a power cut in every journal mode. A program that has chosen OFF keeps it.
+        if number((yield Statement("PRAGMA synchronous")).rows[0][0]) in _SQLITE_NORMAL_OR_FULL:
+            yield Statement("PRAGMA synchronous = EXTRA")
         yield Statement("BEGIN IMMEDIATE")
     elif dialect == "postgresql":
         yield Statement("BEGIN ISOLATION LEVEL READ COMMITTED READ WRITE")

@@ -16,6 +16,7 @@ import logging
 import secrets
 from collections.abc import Generator, Sequence
 
+from tallymq._db.durability import sync_commits_of_others
 from tallymq._db.keys import DUPLICATE_ENTRY, require_key
 from tallymq._db.steps import Plain, Rows, Statement, Steps, begin, now_ms, number, replicate_reads, text
 from tallymq._db.tables import is_refusal
@@ -60,7 +61,9 @@ def durably_committed(dialect: str, ids: Sequence[str]) -> Steps:
     This is needed for a transaction whose COMMIT may never have returned to the application.
     """
     found = yield from committed(dialect, ids)
-    if found and dialect != "sqlite":
+    if found and dialect == "sqlite":
+        yield from sync_commits_of_others()
+    elif found:
         yield from begin(dialect)
         found = yield from committed(dialect, list(found), locking=True)
         yield from replicate_by_fence(dialect)

@@ -19,6 +19,7 @@ from tallymq._base import flows
 from tallymq._base.callables import reject_unstarted
 from tallymq._db import errors
 from tallymq._db.adapter import adapter_of, drive
+from tallymq._db.durability import sync, unsynced_file
 from tallymq._db.guard import Guard, Policy, guard_of
 from tallymq._db.keys import require_key
 from tallymq._db.steps import now_ms
@@ -149,7 +150,10 @@ class InboxTask(Task):  # type: ignore[misc]
                 if claim is not None:
                     self._check_key_once(db)
                     until_committed.enter_context(claim.cause.on(db))
-                    return claim.run_once(db, guarded)
+                    outcome = claim.run_once(db, guarded)
+                    adapter = adapter_of(db)
+                    until_committed.callback(sync, drive(adapter, db, unsynced_file(adapter.dialect)))
+                    return outcome
                 outcome, guard = guarded()
                 if guard is not None:
                     flows.run(guard.settle())

@@ -8,7 +8,6 @@ from tallymq._db.tables import is_refusal
 from tallymq.doctor._finding import Finding, Findings
 
 _SEMI_SYNC_TIMEOUT_MS_MIN = 3_600_000
-_SQLITE_FULL, _SQLITE_EXTRA = 2, 3
 _GALERA_WAITS = 7
 """The bits of wsrep_sync_wait for reads, updates and inserts. Any of them may begin a transaction."""
 _GROUP_WAITS = {"BEFORE", "AFTER", "BEFORE_AND_AFTER"}
@@ -93,7 +92,8 @@ def _mysql() -> Findings:
 def _sqlite() -> Findings:
     mode = text((yield Statement("PRAGMA journal_mode")).rows[0][0])
     level = number((yield Statement("PRAGMA synchronous")).rows[0][0])
-    if mode not in {"off", "memory"} and level >= (_SQLITE_EXTRA if mode == "delete" else _SQLITE_FULL):
-        return []
-    fix = "Run PRAGMA journal_mode = WAL once, and keep PRAGMA synchronous = FULL on every connection."
-    return [_risk(f"journal_mode is {mode} and synchronous is {level}, {_CRASH}", fix)]
+    # The libraries sync the commits of the levels between OFF and EXTRA themselves.
+    found = [] if level else [_risk(f"synchronous is OFF, {_CRASH}", "Remove PRAGMA synchronous = OFF.")]
+    if mode in {"off", "memory"}:
+        found.append(_risk(f"journal_mode is {mode}, {_CRASH}", "Set PRAGMA journal_mode = WAL."))
+    return found

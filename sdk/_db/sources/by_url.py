@@ -74,23 +74,12 @@ def _sqlite_url(url: urls.DatabaseUrl) -> Source:
     if path == MEMORY:
         raise in_memory()
 
-    class Durable(sqlite3.Connection):
-        """A handler's connection, with `synchronous = EXTRA`.
-
-        Outside WAL mode a commit consists of unlinking the journal, and only EXTRA syncs that to disk.
-        """
-
-        def __init__(self, *arguments: Any, **options: Any) -> None:
-            super().__init__(*arguments, **options)
-            self.execute("PRAGMA synchronous = EXTRA")
-
-    source = Source(lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None, factory=Durable))
-    source.open_own = lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None)
+    source = Source(lambda: sqlite3.connect(path, timeout=CONNECT_TIMEOUT_S, isolation_level=None))
 
     def open_async() -> Any:
         import aiosqlite
 
-        return aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S, factory=Durable)
+        return aiosqlite.connect(path, timeout=CONNECT_TIMEOUT_S)
 
     if _installed("aiosqlite"):
         source.open_for_async = open_async

@@ -230,14 +230,6 @@ def test_a_psycopg2_pool_that_is_not_thread_safe_is_refused():
         source_of(psycopg2.pool.SimpleConnectionPool(0, 1))
 
 
-async def test_handlers_connections_of_a_sqlite_url_sync_the_whole_commit(path):
-    source, extra = source_of(f"sqlite:///{path}"), [(3,)]
-    with contextlib.closing(source.open()) as connection:
-        assert connection.execute("PRAGMA synchronous").fetchall() == extra
-    async with source.open_for_async() as connection:
-        assert await connection.execute_fetchall("PRAGMA synchronous") == extra
-
-
 SQLITE_ROLLS_BACK = """
 import contextlib, json, sqlite3, sys
 from tallymq import Tally
