@@ -19,6 +19,7 @@ from tallymq._base.backoff import backoff_s
 from tallymq._base.flows import Flow
 from tallymq._db import errors, steps
 from tallymq._db.adapter import Adapter, execute
+from tallymq._db.durability import unsynced_file
 from tallymq._db.guard import Guard, Policy
 from tallymq._db.guard.undone import Undone, forbid_commit
 from tallymq._db.sources import Source
@@ -490,12 +491,15 @@ class Inbox:
             self._cause.set()
             with self._cause.on(connection):
                 done = yield from body(adapter, connection)
+                file = (yield from execute(adapter, connection, unsynced_file(adapter.dialect))) if done else ""
                 if not done:
                     yield adapter.rollback(connection)
                 elif self._sender is not None and self._published is not None:
                     yield from self._sender.commit(self._published)
                 else:
                     yield adapter.commit(connection)
+            if file:
+                yield adapter.sync(file)
         except BaseException as error:
             self._explain(error, loss=(yield self._shielded(self._discard(adapter, connection, error))))
             raise

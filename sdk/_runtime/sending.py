@@ -33,6 +33,7 @@ from tallymq._base.records import Outgoing, numbered, with_header
 from tallymq._base.settings import Settings
 from tallymq._db import lineage, status, steps, txn_table
 from tallymq._db.adapter import Adapter, begin_block, drive, execute
+from tallymq._db.durability import unsynced_file
 from tallymq._db.guard import Guard, Policy, guard_of, undone
 from tallymq._db.identity import Identity, Moved, identify, leads_to, only_in
 from tallymq._outbox import rows as outbox
@@ -94,6 +95,8 @@ class UnitOfWork:
     """The number of `AsyncSaga.start` calls that were not awaited. While it is not 0 the transaction must not commit,
     because the application's changes would commit without their saga.
     """
+    unsynced_file: str = ""
+    """The SQLite database to sync between COMMIT and the report to the broker: see `_db.durability`."""
 
     def add(self, message: Outgoing) -> None:
         """Queue a message. Rolling back a savepoint that is open now withdraws it."""
@@ -243,6 +246,7 @@ def store(work: UnitOfWork) -> Flow[None]:
             database = yield from require_checkers_database(work, moved.found)
             # The database has just been identified. Without a key, the INSERT does not verify it again.
             yield from _store_in(work, replace(database, key=""))
+        work.unsynced_file = yield from work.execute(unsynced_file(work.adapter.dialect))
     except SimulatedCrash:
         # A crashed process would send no rollback.
         yield from leave_to_check(work)
@@ -370,6 +374,13 @@ def commit_failed(work: UnitOfWork, error: BaseException) -> Flow[None]:
 def committed(work: UnitOfWork) -> Flow[None]:
     """Send the commits, unless the session only joined an outer transaction that is still open."""
     if not work.adapter.is_joined(work.connection):
+        try:
+            if work.unsynced_file:
+                yield work.adapter.sync(work.unsynced_file)
+        except OSError as error:
+            log.warning("The database's commit could not be synced; the check will try again: %s", error)
+            yield from leave_to_check(work)
+            return
         # Without half messages, the call only wakes the outbox shipper.
         handles = work.handles
         call = EngineCall(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -11,7 +12,7 @@ from sqlalchemy.exc import DBAPIError, IntegrityError
 from sqlalchemy.orm import Session
 from sqlalchemy.util import await_only
 
-from tallymq._db import errors, patches
+from tallymq._db import durability, errors, patches
 from tallymq._db.adapter import Adapter
 from tallymq._db.drivers.sqlite import autocommit_of
 from tallymq._db.guard import Guard, Hooks, Policy
@@ -108,6 +109,7 @@ class SqlAlchemyAdapter(Adapter):
         self.dialect = known_dialect(dialect.name)
         # An async dialect has a stand-in for its driver's module.
         self._driver = getattr(dialect.dbapi, "__name__", dialect.driver).partition(".")[0]
+        self._has_async_driver = dialect.is_async
         self._begun: object = None
         """The transaction that `begin` opened. After a manual rollback, SQLAlchemy begins another."""
         self._opened: Connection | None = None
@@ -138,6 +140,13 @@ class SqlAlchemyAdapter(Adapter):
         except BaseException:
             connection.rollback()
             raise
+
+    def sync(self, file: str) -> None:
+        """See `Adapter`. The listeners of an async session run on its event loop, in SQLAlchemy's greenlet."""
+        if self._has_async_driver:
+            await_only(asyncio.to_thread(durability.sync, file))
+        else:
+            durability.sync(file)
 
     def is_undone(self, connection: Connection | Session) -> bool:
         """See `Adapter`."""
