@@ -206,11 +206,11 @@ CORE_SETTINGS: tuple[Setting, ...] = (
     _integer("trim_batches_max", 1_000, "batches", 1, 100_000, "Batches removed per trim of a queue, capped at 4,096."),
     _integer(
         "dead_letters_kept_ms",
-        1_209_600_000,
+        0,
         "ms",
         0,
         3_153_600_000_000,
-        "Time dead letters are kept; 0: for ever. Unless it is set, those of transactions never expire.",
+        "Time dead letters are kept; 0: for ever.",
     ),
     _integer("audit_kept_ms", 7_776_000_000, "ms", 60_000, 3_153_600_000_000, "Time audit records are kept."),
     _integer("audit_records_max", 50_000, "records", 100, 1_000_000, "Audited changes kept, and as many denials."),
@@ -243,6 +243,9 @@ CORE_SETTINGS: tuple[Setting, ...] = (
 )
 
 
+JOINED_DEAD_LETTERS_KEPT_MS = 1_209_600_000
+"""The former default, which joining wrote into nodes' files although nobody had set it. This number counts as unset in
+such a file, so a time of 14 days that somebody chose is written with its unit."""
 AGREED = (
     "heartbeat_ms",
     "election_ms_min",
@@ -401,6 +404,11 @@ class ServerSettings:
     """The keys that the environment or the command line sets, whatever the file says."""
     warnings: tuple[str, ...] = field(default=(), compare=False, repr=False)
     """What the operator should know about how the values were read."""
+
+    def for_new_node(self, key: str) -> object:
+        """Return a setting as the file of a node that joins must spell it."""
+        value = self.value(key)
+        return "14d" if key == "dead_letters_kept_ms" and value == JOINED_DEAD_LETTERS_KEPT_MS else value
 
     def value(self, key: str) -> Any:  # noqa: ANN401 - any setting
         """Return any setting, for code that treats all of a kind alike. A feature uses `FeatureSetting.of`."""

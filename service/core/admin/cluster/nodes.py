@@ -156,6 +156,7 @@ class Warnings:
     stalled_consumers: Sequence[StalledConsumers] = ()
     unread_topics: Sequence[UnreadTopic] = ()
     expiring_credentials: Sequence[ExpiringCredential] = ()
+    unreceived_topics: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
