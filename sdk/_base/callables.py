@@ -6,10 +6,13 @@ that a call returns is checked as well as the function.
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from typing import cast
 
 from tallymq.exceptions import ConfigurationError
 
@@ -83,9 +86,16 @@ def _is_unstarted(value: object) -> bool:
     return inspect.iscoroutine(value) and inspect.getcoroutinestate(value) == inspect.CORO_CREATED
 
 
+def is_pending(result: object) -> bool:
+    """Return whether a call's result is work that `finish` must wait for."""
+    return inspect.isawaitable(result) or isinstance(result, Future)
+
+
 async def finish(result: object) -> object:
     """Await the result of a call until it is a plain value. Raises TypeError: see `reject_unstarted`."""
-    while inspect.isawaitable(result):
-        result = await result
+    while is_pending(result):
+        result = await (
+            asyncio.wrap_future(result) if isinstance(result, Future) else cast("Awaitable[object]", result)
+        )
     reject_unstarted(result)
     return result

@@ -11,7 +11,7 @@ A message takes this path. Start with `consumer`.
   consumer fair to all queues. `broadcast` replaces the buffer for a consumer without a group.
 - Handling: `work_queue` keeps a key's messages in sequence, and `handlers` calls the application. `group_commit`
   decides which messages share a transaction, and `interceptor` lets sagas wrap the call. For `receive()`, `puller`
-  hands the messages to the program instead. `lazy_results` notices work that a handler has only returned.
+  hands the messages to the program instead. `lazy_results` fails a handler that only returned its work.
 - Failures: `failures` skips the later messages of a failed key, `isolation` runs suspect messages alone, and
   `inbox_outage` waits out the database. `blocked` postpones the messages whose rows another session holds.
   `final_failures` tells the interceptor of a message's last failure.

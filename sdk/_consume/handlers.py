@@ -16,7 +16,7 @@ from typing import Literal, TypeVar
 from weakref import WeakSet
 
 from tallymq._base import flows, tracing
-from tallymq._base.callables import finish, is_async, reject_unstarted
+from tallymq._base.callables import finish, is_async, is_pending, reject_unstarted
 from tallymq._base.clock import monotonic
 from tallymq._base.mailbox import CanWait, Mailbox
 from tallymq._base.tasks import raise_if_cancelled
@@ -426,7 +426,7 @@ class Worker:
             # Only now, because a saga's barrier may have been waited for.
             call.begin()
             result = self._spec.handler(*self._arguments(call, messages, database))
-            if not inspect.isawaitable(result):
+            if not is_pending(result):
                 reject_unstarted(result)
                 return require_done(result)
             if not self._spec.async_client:

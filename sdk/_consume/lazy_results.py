@@ -1,4 +1,4 @@
-"""Recognizes what a handler returns if it has only described its work. `callables` deals with the certain cases."""
+"""Fails a handler that has returned its verdict or its work. `callables` deals with coroutines and generators."""
 
 from __future__ import annotations
 
@@ -11,11 +11,18 @@ from tallymq.types import Postpone, Reject, RetryLater
 
 
 def require_done(result: object) -> object:
-    """Return a handler's result. Raise it if it is a verdict, and TypeError if it stands for work that has not run."""
-    if isinstance(result, Postpone | Reject | RetryLater):
+    """Return a handler's result. Raise it if it is an exception, and TypeError if it stands for work that has not run.
+
+    The same holds for a verdict or such work in a list. Other exceptions there may be the ones that the handler has
+    asked `gather(return_exceptions=True)` to ignore.
+    """
+    if isinstance(result, BaseException) or (isinstance(result, type) and issubclass(result, BaseException)):
         raise result
-    if advice := _advice_for(result):
-        raise TypeError(f"The handler returned a {type(result).__name__}. {advice} instead, and return None.")
+    for each in result if isinstance(result, list | tuple) else [result]:
+        if isinstance(each, Postpone | Reject | RetryLater):
+            raise each
+        if advice := _advice_for(each):
+            raise TypeError(f"The handler returned a {type(each).__name__}, which has not run. {advice} instead.")
     return result
 
 

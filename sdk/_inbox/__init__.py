@@ -7,6 +7,7 @@ Start with `inbox`, which runs one worker's transactions.
 - `key_locks` stores each key's highest fencing token, which stops a consumer that has lost its lease.
 - `bound` limits the wait for those rows, and `keepalive` has PostgreSQL free the rows of a lost machine.
 - `locking` marks the statements whose wait `bound` limits.
+- `late_use` refuses what a task or thread sends on `db` after its handler has ended.
 - `causes` derives the ids of the messages that a handler publishes.
 - `sql` has the statements.
 """

@@ -32,6 +32,7 @@ from tallymq._inbox.copies import rows_of, warn_if_different
 from tallymq._inbox.horizon import Horizon, time_of
 from tallymq._inbox.keepalive import KeepaliveRefused
 from tallymq._inbox.key_locks import KeyLocks, SplitBatch
+from tallymq._inbox.late_use import HandlerGuard, Lockout
 from tallymq._inbox.read_only import ClosedConnections, is_on_replica
 from tallymq._inbox.session import Session
 from tallymq._inbox.sql import pruning
@@ -145,6 +146,8 @@ class Inbox:
         self._sender = sender
         self._group = group
         self._kept: tuple[Adapter, Any] | None = None
+        self._lockout: Lockout | None = None
+        """Set from the end of a handler until its connection is given back or used again."""
         self._between_calls: Callable[[], None] = lambda: None
         self._session = Session("")
         self._last_database = ""
@@ -296,7 +299,7 @@ class Inbox:
         """Make the calls under a guard. Return the guard, which has stopped."""
         self._has_called = True
         bounds.current.set(self._bound)
-        guard = Guard(adapter, connection, [], self._policy_for(messages))
+        guard = HandlerGuard(adapter, connection, self._policy_for(messages))
         try:
             with (
                 nullcontext() if self._sender is None else self._sender.collect(adapter, connection, guard) as published
@@ -327,6 +330,7 @@ class Inbox:
         finally:
             self._may_have_committed = guard.may_have_committed
             guard.stop()
+            self._lockout = Lockout(adapter, connection)
         self._adapt_to(guard)
         self._published = published
         return guard
@@ -398,6 +402,7 @@ class Inbox:
 
     def _close(self) -> Flow[None]:
         self.keeps_connection = False
+        self._lift_lockout()
         if self._source.close_kept is not None:
             with suppress(Exception):
                 self._source.close_kept()
@@ -480,6 +485,7 @@ class Inbox:
             yield (self._source.open_async if self._is_async else self._source.open_blocking)()
         )
         self._kept = None
+        self._lift_lockout()
         self._published = None
         self._has_called = False
         self._has_handler_failed = False
@@ -540,7 +546,13 @@ class Inbox:
             yield adapter.rollback(connection)
 
     def _give_back(self, adapter: Adapter, connection: object) -> Flow[None]:
+        self._lift_lockout()
         yield self._source.give_back(adapter, connection)
+
+    def _lift_lockout(self) -> None:
+        if self._lockout is not None:
+            self._lockout.lift()
+            self._lockout = None
 
     def _explain(self, error: BaseException, *, loss: type[ConnectionLost] | None) -> None:
         """Raise ConnectionLost or SendFailed if that is why the transaction failed."""

@@ -20,6 +20,7 @@ from tallymq._consume.interceptor import Interceptor
 from tallymq._consume.options import subscribe_spec
 from tallymq._consume.signature import signature_of, warn_if_not_decoded
 from tallymq._db.adapter import adapter_of, packages_of, unscoped
+from tallymq._db.guard import current_guards
 from tallymq._db.guard.repeats import queue_or_hold
 from tallymq._db.identity import NO_DATABASE
 from tallymq._db.sources import Source, source_of, without_sessions
@@ -189,9 +190,22 @@ class Registry(ABC):
             raise ConfigurationError("An AsyncTally takes async connections.", hint="Use Tally with a blocking one.")
         work = self._transactions.of(connection)
         if work is None or not work.is_of_handler:
+            # A session may have joined the handler's connection. Any other session is refused when it commits.
+            if not hasattr(connection, "flush"):
+                self._require_no_handler()
             return self._transactions.new(adapter, connection, self._timeout(timeout_s))
         self._shorten_timeout(work, timeout_s)
         return work
+
+    def _require_no_handler(self) -> None:
+        """Refuse a second transaction in a handler's own database."""
+        for guard in current_guards():
+            work = self._transactions.of(guard.link.connection)
+            if work is None or not work.is_of_handler:
+                continue
+            # A block runs in the checker's database. If an inbox is elsewhere, its db cannot take the block's place.
+            if all(spec.source in (None, self.checker, self._saga_inbox) for spec in self.consumers):
+                raise guard.state.refuse_with(_second_transaction)
 
     def _shorten_timeout(self, work: UnitOfWork, timeout_s: float | None) -> None:
         if timeout_s is not None:
@@ -511,6 +525,14 @@ def _not_bound(session: object) -> ConfigurationError:
     return ConfigurationError(
         f"Sessions of {type(session).__name__} are not bound to this client.",
         hint="Call bind() with the session class or session maker once, at start.",
+    )
+
+
+def _second_transaction() -> ConfigurationError:
+    return ConfigurationError(
+        "transaction() was given a second connection in a handler. It would commit by itself, on every attempt.",
+        hint="Give it the handler's db. For work that must survive a failure, use the second connection without "
+        "transaction(), and publish with immediate=True.",
     )
 
 

@@ -9,16 +9,17 @@ import sys
 import threading
 import weakref
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any
 
 from sqlalchemy import event
-from sqlalchemy.orm import Session, scoped_session
+from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from tallymq._db import patches
 from tallymq._db.guard import Guard, guard_of
+from tallymq._inbox.late_use import used_late
 from tallymq._sqlalchemy.asyncio_kinds import async_scoped_session
 from tallymq._sqlalchemy.listeners import of_application
 from tallymq.exceptions import ConfigurationError
@@ -161,8 +162,18 @@ class PinningRegistry:
     @contextmanager
     def around_transaction(self) -> Iterator[Callable[[], None]]:
         """See `Source.around_transaction`."""
-        with self.pinned():
-            yield lambda: None
+        is_reused = self._is_scope_private()
+        with ExitStack() as afterwards, self.pinned() as pin:
+            if not is_reused:
+                afterwards.callback(retire, pin.session)
+            try:
+                yield lambda: None
+            except BaseException:
+                if is_reused and self._is_async:
+                    # A task of a failed gather() may still have the session, so the next attempt needs another.
+                    self._plain.clear()
+                    afterwards.callback(retire, pin.session)
+                raise
 
     def _is_scope_private(self) -> bool:
         """Return whether the scope is the worker's thread or task. Other keys, such as None, may be shared."""
@@ -175,6 +186,17 @@ class PinningRegistry:
 def is_scoped(value: object) -> bool:
     """Return whether a value is a scoped session, blocking or async."""
     return isinstance(value, scoped_session | async_scoped_session)
+
+
+def retire(session: Any) -> None:
+    """Refuse every further transaction of a handler's session. A closed session would begin one with its next use."""
+    event.listen(_blocking(session), "after_transaction_create", _refuse_transaction)
+
+
+def _refuse_transaction(_session: Session, transaction: SessionTransaction) -> None:
+    # Otherwise the next use would find the transaction, and go on.
+    transaction.close()
+    raise used_late()
 
 
 def _stateful_listeners(session: Session) -> list[object]:

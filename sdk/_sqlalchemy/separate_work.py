@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import weakref
 from contextvars import ContextVar
+from functools import partial
 from typing import Any
 
 from sqlalchemy import event
-from sqlalchemy.engine import Connection, RootTransaction
+from sqlalchemy.engine import Connection, Engine, RootTransaction
 from sqlalchemy.orm import Session, SessionTransaction, SessionTransactionOrigin
 
-from tallymq._db.guard import current_guards
+from tallymq._db.guard import Guard, current_guards
 from tallymq._runtime import immediate
+from tallymq._sqlalchemy.adapter import need_transactions
 from tallymq._sqlalchemy.connection_events import listen_on
 from tallymq._sqlalchemy.events import has_changes, note_changes, rolled_back
+from tallymq._sqlalchemy.writes import Writes
 from tallymq.exceptions import ConfigurationError
 
 bound_classes: weakref.WeakSet[type] = weakref.WeakSet()
@@ -75,37 +78,65 @@ def _note_write(session: Session, *_event: object) -> None:
         _note_bound_transaction(session, transaction)
 
 
+def _is_bound(session: Session) -> bool:
+    return any(each in bound_classes for each in type(session).__mro__)
+
+
 @event.listens_for(Session, "after_begin")
 def _watch_second_session(session: Session, transaction: SessionTransaction, connection: Connection) -> None:
     # A session on a connection is the program's way to ask for a separate transaction.
     if transaction.parent is not None or isinstance(session.bind, Connection):
         return
-    if not (dbs := _dbs_of_handlers()) or session in dbs:
+    if not any(_is_beside(guard, session, connection) for guard in _guards_of_handlers()):
         return
-    if _is_bound(session) or any(_share_engine(session, db) for db in dbs):
-        note_changes(connection)
-        listen_on(connection, "commit", _refuse_separate_commit)
+    try:
+        need_transactions(connection)
+    except ConfigurationError:
+        # Each statement has committed already, so a failed attempt would only repeat it once more.
+        return
+    listen_on(connection, "commit", partial(_refuse_if_written, Writes(connection)))
 
 
-def _refuse_separate_commit(connection: Connection) -> None:
+def _refuse_if_written(writes: Writes, connection: Connection) -> None:
     with rolled_back(connection):
-        if _dbs_of_handlers() and has_changes(connection.get_transaction()):
-            raise ConfigurationError(
-                "A second session has written in a handler. It would commit by itself, on every attempt.",
-                hint="Use the handler's db. For work that must survive a failure, use `with engine.begin()`.",
-            )
+        if (guards := _guards_of_handlers()) and writes.exist():
+            # The handler fails too. If it caught the error, its message would count as done without that work.
+            raise guards[-1].state.refuse_with(_second_session)
 
 
-def _is_bound(session: Session) -> bool:
-    return any(each in bound_classes for each in type(session).__mro__)
+def _second_session() -> ConfigurationError:
+    return ConfigurationError(
+        "A second session has written in a handler. It would commit by itself on every attempt, and was rolled back.",
+        hint="Use the handler's db. For work that must survive a failure, use `with engine.begin() as connection`.",
+    )
 
 
-def _dbs_of_handlers() -> list[object]:
-    """Return the `db` of each handler that the calling code runs in, or the blocking object behind an async one."""
-    dbs = [guard.link.connection for guard in current_guards() if guard.history.is_of_call]
-    return [getattr(db, "sync_session", None) or getattr(db, "sync_connection", db) for db in dbs]
+def _guards_of_handlers() -> list[Guard]:
+    return [guard for guard in current_guards() if guard.history.is_of_call]
 
 
-def _share_engine(session: Session, db: Any) -> bool:
-    bind = db.bind if isinstance(db, Session) else db
-    return session.bind is not None and session.bind.engine is getattr(bind, "engine", None)
+def _is_beside(guard: Guard, session: Session, connection: Connection) -> bool:
+    """Return whether a session has its own connection to the database of a handler."""
+    db: Any = guard.link.connection
+    db = getattr(db, "sync_session", None) or getattr(db, "sync_connection", db)
+    if db is session or db is connection:
+        return False
+    if (engine := _engine_of(db)) is None:
+        # A bound session is in the client's database.
+        return _is_bound(session)
+    return engine.pool is connection.engine.pool or _is_same_address(engine, connection.engine)
+
+
+def _engine_of(db: object) -> Engine | None:
+    if isinstance(db, Connection):
+        return db.engine
+    try:
+        return db.get_bind().engine if isinstance(db, Session) else None
+    except Exception:  # noqa: BLE001 - a session may have several engines, and a custom get_bind() may need arguments
+        return None
+
+
+def _is_same_address(first: Engine, second: Engine) -> bool:
+    addresses = {(each.dialect.name, each.url.host, each.url.port, each.url.database) for each in (first, second)}
+    # An engine with creator= may have no database in its URL.
+    return bool(first.url.database) and len(addresses) == 1

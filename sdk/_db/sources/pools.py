@@ -76,8 +76,7 @@ def from_psycopg_pool(pool: Any) -> Source:
     is_async = inspect.iscoroutinefunction(pool.getconn)
     source = _pooled(pool, pool.getconn, give_back_async if is_async else give_back, lambda: pool.max_size)
     source.invalidate = lambda _adapter, connection: connection.pgconn.finish()
-    if is_async:
-        source.retire = lambda connection: connection.pgconn.finish()
+    source.retire = lambda connection: connection.pgconn.finish()
     if hasattr(pool, "_connect"):
         source.unpooled = Source(connect_async if is_async else connect)
     return source
@@ -113,6 +112,7 @@ def from_psycopg2_pool(pool: Any) -> Source:
 
     source = _pooled(pool, take, give_back, lambda: pool.maxconn)
     source.invalidate = lambda _adapter, connection: connection.close()
+    source.retire = lambda connection: connection.close()
     if hasattr(pool, "_kwargs"):
         source.unpooled = Source(lambda: psycopg2.connect(*pool._args, **pool._kwargs))
     return source

@@ -45,7 +45,7 @@ class Source:
         self.pool_size: Callable[[], int] | None = None
         """Returns the most connections that the pool lends. None if it has no limit, or no public one."""
         self.retire: Callable[[Any], object] = lambda _connection: None
-        """Keeps a failed handler's session from committing again. A task that it has started may still write."""
+        """Closes a failed handler's connection before it returns to a pool. A task of the handler may still write."""
         self.on_kept: Callable[[Any], object] | None = None
         """Sets up a blocking connection of `open_own` that is kept for frequent statements."""
         self.set_up: Callable[[], Plain] | None = None

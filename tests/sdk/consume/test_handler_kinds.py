@@ -13,8 +13,8 @@ import celery
 import pytest
 import sqlalchemy
 
-from tallymq import AsyncTally, ConfigurationError, Decision, Retry, Tally
-from tallymq._consume.lazy_results import advice_for
+from tallymq import AsyncTally, ConfigurationError, Decision, Reject, Retry, Tally
+from tallymq._consume.lazy_results import require_done
 from tests.support.sdk.banks import balance
 from tests.support.waiting import DEADLINE_S, until, wait_for
 
@@ -177,25 +177,57 @@ def test_results_that_may_not_have_run_are_told_from_ordinary_ones():
     lazy = [
         map(print, [1]),
         itertools.starmap(print, []),
-        Future(),
         contextlib.contextmanager(generator)(None),
         functools.partial(print),
         table.update().values(balance=1),
         sqlalchemy.text("DELETE FROM account"),
         celery.signature("credit"),
     ]
-    assert [each for each in lazy if not advice_for(each)] == []
+    for each in [*lazy, lazy]:
+        with pytest.raises(TypeError, match="has not run"):
+            require_done(each)
     with contextlib.closing(sqlite3.connect(":memory:")) as db, sqlalchemy.create_engine("sqlite://").connect() as orm:
         plain = [None, 1, {"id": 1}, [1], db.execute("SELECT 1"), orm.exec_driver_sql("SELECT 1"), Mock()]
-        assert [each for each in plain if advice_for(each)] == []
+        plain.append([None, TimeoutError("ignored by gather()")])
+        assert [each for each in plain if require_done(each) is not each] == []
 
 
-def test_a_handler_is_warned_once_of_a_result_that_may_not_have_run(memory_broker, caplog):
+def failed_future(_message):
+    future = Future()
+    future.set_exception(LookupError("in another thread"))
+    return future
+
+
+@pytest.mark.parametrize(
+    ("handler", "reason"),
+    [
+        (lambda message: map(print, [message]), "returned a map"),
+        (lambda _message: Reject("no account"), "no account"),
+        (lambda _message: [Reject("no account")], "no account"),
+        (lambda _message: KeyError, "KeyError"),
+        (failed_future, "in another thread"),
+    ],
+)
+def test_a_returned_failure_or_unfinished_work_is_not_acknowledged(memory_broker, handler, reason):
     with Tally(memory_broker.url) as tally:
-        tally.consumer("t", group="g", concurrency=1)(lambda message: map(print, [message]))
-        for number in range(2):
-            tally.publish("t", number)
+        tally.consumer("t", group="g", retry=Retry(1))(handler)
+        tally.publish("t", 1)
         tally.start()
         memory_broker.wait_until_idle(DEADLINE_S)
-    assert caplog.text.count("returned a map") == 1
-    assert memory_broker.dead_letters("t", "g") == []
+    (letter,) = memory_broker.dead_letters("t", "g")
+    assert reason in letter.reason
+
+
+async def test_a_returned_verdict_rolls_the_handlers_work_back(memory_broker, path):
+    async with AsyncTally(memory_broker.url, inbox=f"sqlite:///{path}") as tally:
+
+        @tally.consumer("t", group="g")
+        async def handle(_message, db):
+            await db.execute("UPDATE account SET balance = 0")
+            return Reject("no account")
+
+        await tally.publish("t", 1)
+        await tally.start()
+        await memory_broker.until_idle(DEADLINE_S)
+    assert len(memory_broker.dead_letters("t", "g")) == 1
+    assert balance(path) == 1_000

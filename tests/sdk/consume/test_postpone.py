@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from tallymq import AsyncTally, Postpone, Reject, Retry, RetryLater, Tally
+from tallymq import AsyncTally, Postpone, Retry, RetryLater, Tally
 from tallymq._consume.leases import CANNOT_POSTPONE
 from tallymq._consume.postponements import Postponement, by_due_time, delay_ms_of
 from tests.compatibility.releases import VERSION_0_6, export
@@ -50,21 +50,6 @@ def test_only_the_postponed_message_waits_and_it_keeps_its_last_attempt(memory_b
     assert attempts == {(1, True)}
     assert "failed" not in caplog.text
     assert "dead letter" not in caplog.text
-
-
-@pytest.mark.parametrize("verdict", [Postpone, Reject, RetryLater])
-def test_returning_a_verdict_instead_of_raising_it_warns(memory_broker, caplog, verdict):
-    memory_broker.create_topic("t", 1)
-    with Tally(memory_broker.url, service="g") as tally:
-
-        @tally.consumer("t")
-        def poll(message):
-            return verdict(30)
-
-        tally.publish("t", 1)
-        tally.start()
-        memory_broker.wait_until_idle(WAIT_S)
-    assert f"returned {verdict.__name__}, which has no effect" in caplog.text
 
 
 @pytest.mark.parametrize(

@@ -78,23 +78,6 @@ async def test_a_failed_async_attempt_leaves_nothing(memory_broker, path, scope)
     assert balance(path) == 1_006
 
 
-@pytest.mark.parametrize("is_database", [False, True], ids=["only bound", "another scope"])
-def test_a_commit_outside_the_handlers_transaction_is_reported(memory_broker, engine, caplog, is_database):
-    scoped = scoped_session(sessionmaker(engine), lambda: REQUEST.get(None))
-    with Tally(memory_broker.url, service="bank", database=scoped if is_database else engine) as tally:
-        tally.bind(scoped)
-
-        @tally.consumer("transfers")
-        def credit(_message, _db):
-            REQUEST.set("other")
-            scoped.commit()
-
-        tally.start()
-        tally.publish("transfers", 1)
-        memory_broker.wait_until_idle(DEADLINE_S)
-    assert sum("commits outside the handler's" in each and __file__ in each for each in caplog.messages) == 1
-
-
 def test_a_block_takes_a_scoped_session(memory_broker, path, engine):
     scoped = scoped_session(sessionmaker(engine))
     with Tally(memory_broker.url, service="bank", database=scoped) as tally, tally.transaction(scoped):

@@ -18,8 +18,8 @@ from tallymq._db.sources import Source, source_of
 from tallymq._inbox.claim import InboxClaim
 from tallymq._inbox.inbox import ConnectionLost, Inbox
 from tallymq._inbox.session import Session
-from tests.support.sdk.adapter_clients import Running, books, client, consume, end, only
-from tests.support.sdk.adapters import ADD, delivered, done, on_cursor, raise_if
+from tests.support.sdk.adapter_clients import Running, books, client, consume, only
+from tests.support.sdk.adapters import delivered, done, on_cursor, raise_if
 from tests.support.sdk.driver_params import MARIADB, MYSQL_ADAPTERS
 from tests.support.waiting import DEADLINE_S
 
@@ -47,38 +47,6 @@ async def test_concurrent_blocks_behind_one_proxy_keep_their_own_messages(kit, m
         with ThreadPoolExecutor(2) as threads:
             list(threads.map(request, [1, 10], [None, KeyError()]))
         assert await books(kit, memory_broker) == (0, 1)
-
-
-@only("psycopg-async-pool", "aiomysql-pool")
-async def test_a_failed_attempt_costs_the_pool_no_connection(kit, memory_broker):
-    kept = []
-
-    async def fail(db, _credit):
-        kept.append(db)
-        raise KeyError
-
-    await consume(kit, memory_broker, fail)
-    assert not kept[0].closed
-
-
-@only("asyncpg-pool", "aiosqlite", "sqlalchemy-asyncsession-aiosqlite")
-async def test_a_write_after_its_attempt_has_failed_cannot_commit(kit, memory_broker):
-    kept = []
-
-    async def fail(db, _credit):
-        kept.append(db)
-        raise TimeoutError
-
-    async def write_late(db):
-        await kit.run(db, ADD + "100")
-        await end(db, "commit")
-
-    await consume(kit, memory_broker, fail)
-    (error,) = await asyncio.gather(write_late(kept[0]), return_exceptions=True)
-    if kit.sessions:
-        await kept[0].close()
-    assert error is not None
-    assert kit.bank.balance() == 1_000
 
 
 @only("aiomysql-pool")

@@ -246,7 +246,7 @@ def test_the_work_of_a_new_handlers_start_does_not_grow_with_a_shared_inbox(plac
 @only("psycopg", "asyncpg", "pymysql")
 async def test_a_rename_is_found_in_a_large_inbox_on_each_database(kit, place, monkeypatch):
     monkeypatch.setattr(renaming, "ROWS_MAX", 1)
-    kit.bank.ask(f"INSERT INTO tallymq_inbox VALUES ('old', '{0:032x}', 'clicks', 0, 0, 0) RETURNING 1")
+    kit.bank.do(f"INSERT INTO tallymq_inbox VALUES ('old', '{0:032x}', 'clicks', 0, 0, 0)")
 
     async def start(service):
         tally = kit.client(place.url, service=service, database=kit.where)

@@ -1,0 +1,96 @@
+"""A second transaction in a handler's database would commit on every attempt, so it is refused."""
+
+import sqlite3
+from contextlib import closing, suppress
+
+import pytest
+from sqlalchemy import create_engine, text
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
+
+from tallymq import ConfigurationError, Retry, Tally
+from tests.support.sdk.adapter_clients import consume, only
+from tests.support.sdk.adapters import ADD, done, entered
+from tests.support.sdk.banks import balance
+from tests.support.waiting import WAIT_S
+
+CREDIT = text(ADD + "1")
+on_postgresql = only("sqlalchemy-session-psycopg")
+
+
+def failure(place):
+    return "".join(letter.reason for letter in place.dead_letters("in", "bank"))
+
+
+def handle_once(place, tally, handler):
+    tally.consumer("in", group="bank", retry=Retry(1))(handler)
+    tally.publish("in", 1)
+    tally.start()
+    place.wait_until_idle(WAIT_S)
+
+
+@only("sqlalchemy-session-psycopg", "sqlalchemy-asyncsession-asyncpg", "sqlalchemy-session-pymysql")
+@pytest.mark.parametrize("writes", [True, False])
+async def test_a_second_session_may_only_read_even_if_its_refusal_is_caught(kit, memory_broker, writes):
+    async def handle(_db, _credit):
+        with suppress(ConfigurationError):
+            async with entered(kit.sessions.begin()) as second:
+                await done(kit.run(second, f"/* a comment */ {ADD}1" if writes else "SELECT balance FROM account"))
+
+    assert await consume(kit, memory_broker, handle) == (0, 0)
+    assert ("second session" in failure(memory_broker)) == writes
+
+
+@on_postgresql
+@pytest.mark.parametrize("driver", ["psycopg", ""], ids=["another engine", "only bound"])
+def test_a_scoped_session_is_refused_if_the_client_has_only_its_url(kit, memory_broker, driver):
+    scoped = scoped_session(kit.sessions)
+
+    def handle(_message, _db):
+        with closing(scoped()) as second:
+            second.execute(CREDIT)
+            second.commit()
+
+    with Tally(memory_broker.url, service="bank", database=kit.bank.url(driver)) as tally:
+        if not driver:
+            tally.bind(scoped)
+        handle_once(memory_broker, tally, handle)
+    assert "second session" in failure(memory_broker)
+    assert kit.bank.balance() == 1_000
+
+
+@on_postgresql
+def test_work_that_is_separate_on_purpose_commits(kit, memory_broker, path):
+    engine = kit.where
+    elsewhere = create_engine(f"sqlite:///{path}")
+
+    def handle(_message, _db):
+        with engine.begin() as connection:
+            connection.execute(CREDIT)
+        with engine.begin() as connection, Session(connection) as session, session.begin():
+            session.execute(CREDIT)
+        with sessionmaker(engine.execution_options(isolation_level="AUTOCOMMIT")).begin() as session:
+            session.execute(CREDIT)
+        with kit.sessions(bind=elsewhere) as session, session.begin():
+            session.execute(CREDIT)
+
+    with Tally(memory_broker.url, service="bank", database=kit.sessions) as tally:
+        handle_once(memory_broker, tally, handle)
+    elsewhere.dispose()
+    assert failure(memory_broker) == ""
+    assert kit.bank.balance() == 1_003
+    assert balance(path) == 1_001
+
+
+@pytest.mark.parametrize("is_same_database", [True, False])
+def test_a_block_on_a_second_connection_is_refused_if_db_could_take_its_place(memory_broker, bank, is_same_database):
+    path = bank("lilei")
+    inbox = path if is_same_database else bank("hanmeimei")
+    with Tally(memory_broker.url, group="bank", checker=f"sqlite:///{path}", inbox=f"sqlite:///{inbox}") as tally:
+
+        def handle(_message, _db):
+            with closing(sqlite3.connect(path, timeout=0)) as second, tally.transaction(second):
+                second.execute(ADD + "1")
+
+        handle_once(memory_broker, tally, handle)
+    assert ("second connection" in failure(memory_broker)) == is_same_database
+    assert balance(path) == (1_000 if is_same_database else 1_001)
