@@ -20,7 +20,7 @@ from tallymq._db.sources.by_url import MEMORY, in_memory, require_installed
 from tallymq._db.sources.source import Source
 from tallymq._sqlalchemy import separate_work  # noqa: F401 - its listeners must exist before a handler runs
 from tallymq._sqlalchemy.own_pool import OwnPool
-from tallymq._sqlalchemy.scoped import PinningRegistry, is_scoped
+from tallymq._sqlalchemy.scoped import PinningRegistry, is_scoped, retire
 from tallymq.exceptions import ConfigurationError
 
 _MYSQL_FAMILIES = {"mysql", "mariadb"}
@@ -44,23 +44,15 @@ def from_object(where: Any) -> Source:
     if is_scoped(where):
         return _from_scoped(where)
     if callable(where):
-        source = Source(where, pooled=True)
+        source = Source(where, _close_for_good, pooled=True)
         source.engine_source = partial(_from_bind, where)
-        source.retire = _retire_session
         return source
     raise ConfigurationError("From SQLAlchemy, give an engine or a session maker.")
 
 
-def _retire_session(session: Any) -> None:
-    # A closed session begins a new transaction with its next statement.
-    event.listen(getattr(session, "sync_session", session), "before_commit", _refuse_late_commit)
-
-
-def _refuse_late_commit(_session: object) -> None:
-    raise ConfigurationError(
-        "This session is the db of a handler that has failed, so it cannot commit.",
-        hint="Let the handler wait for every task or thread that uses its db.",
-    )
+def _close_for_good(adapter: Adapter, session: Any) -> Any:
+    retire(session)
+    return adapter.close(session)
 
 
 def _from_scoped(scoped: Any) -> Source:
