@@ -18,7 +18,16 @@ from tallymq._db.guard.intercept import Overrides
 from tallymq.exceptions import ConfigurationError
 
 _NEEDS = {
-    "aiomysql": ((0, 1), (1, 0), ["aiomysql:Cursor._show_warnings", "aiomysql:Cursor._escape_args"]),
+    "aiomysql": (
+        (0, 1),
+        (1, 0),
+        [
+            "aiomysql:Cursor._show_warnings",
+            "aiomysql:Cursor._escape_args",
+            "aiomysql:Connection._connect",
+            "aiomysql:Connection._request_authentication",
+        ],
+    ),
     "aiosqlite": ((0, 17), (1, 0), ["aiosqlite:Connection._execute", "aiosqlite:Connection._conn"]),
     "asyncpg": (
         (0, 27),

@@ -15,6 +15,7 @@ log = logging.getLogger("tallymq")
 
 KEEPALIVES = {"tcp_keepalives_idle": 15, "tcp_keepalives_interval": 5, "tcp_keepalives_count": 3}
 """Together they end a silent connection after 30 s."""
+_TIMEOUT = "tcp_user_timeout"
 
 
 class KeepaliveRefused(Exception):
@@ -32,13 +33,15 @@ class Keepalive:
     """The TCP settings that one client asks for. All its workers share them."""
 
     def __init__(self, *, is_on: bool, timeout_ms: int = 0) -> None:
-        limits = dict(KEEPALIVES) if is_on else {}
-        if timeout_ms:
-            limits["tcp_user_timeout"] = timeout_ms
-        self.calls = tuple(_at_most(name, limit) for name, limit in limits.items())
-        """The expressions that make the settings. Empty once the server has refused them."""
+        self._keepalives = tuple(_at_most(name, limit) for name, limit in KEEPALIVES.items() if is_on)
+        self._timeout = (_at_most(_TIMEOUT, timeout_ms),) if timeout_ms else ()
         self.may_set_config = True
         """Some take that right away, so that a query cannot change the tenant of row-level security."""
+
+    @property
+    def calls(self) -> tuple[str, ...]:
+        """The expressions that make the settings, without those that the server has refused."""
+        return self._keepalives + self._timeout
 
     def explain(self, error: Exception) -> None:
         """Raise KeepaliveRefused if a statement has failed because of `calls`, or of any call of `set_config`."""
@@ -55,8 +58,13 @@ class Keepalive:
             raise KeepaliveRefused from error
         if errors.sqlstate(cause) is None or "tcp_" not in text:
             return
-        if self.calls:
-            self.calls = ()
+        if _TIMEOUT in text:
+            # The keepalives stay, and cover most lost machines. So this server is healthy, and gets no warning.
+            if self._timeout:
+                self._timeout = ()
+                log.info("The database refuses the TCP timeout, so handlers run without it: %s", text)
+        elif self._keepalives:
+            self._keepalives = ()
             log.warning(
                 "The database refuses TCP keepalive settings, so it may keep the locks of a lost worker for hours: %s",
                 text,

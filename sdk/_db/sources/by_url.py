@@ -193,14 +193,11 @@ def mysql_source(url: urls.DatabaseUrl, **arguments: object) -> Source:
     source = Source(partial(connect, **arguments))
     # Handlers' connections get no read timeout, because their statements may take any length of time.
     source.open_own = lambda: connect(read_timeout=SILENT_S)
-    options.pop("ssl_disabled", None)
-    if any(name.startswith("ssl") for name in options):
+    if any(name.startswith("ssl") and name != "ssl_disabled" for name in options):
         source.open_for_async = _refuse_aiomysql
     elif _installed("aiomysql"):
-        import aiomysql  # type: ignore[import-untyped]  # aiomysql ships no types
-
         source.open_for_async = partial(
-            mysql_passwords.log_in_async, aiomysql.connect, db=database or None, **settings, **options
+            mysql_passwords.log_in_async, mysql_tls.connect_aiomysql, db=database or None, **settings, **options
         )
     return source
 

@@ -1,11 +1,13 @@
 """A handler's transaction on PostgreSQL asks for TCP keepalives, on each driver, unless the server refuses them."""
 
+import psycopg
 import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
 from tests.support.sdk.adapter_clients import Running, publish
 from tests.support.sdk.adapters import done
 from tests.support.sdk.driver_params import POSTGRESQL_ADAPTERS, adapter_params, kit_fixture
+from tests.support.servers import PgBouncer
 from tests.support.waiting import WAIT_S
 
 RECORD = "UPDATE account SET id = concat_ws(' ', {})".format(
@@ -14,7 +16,7 @@ RECORD = "UPDATE account SET id = concat_ws(' ', {})".format(
 REFUSING = """
     CREATE FUNCTION public.set_config(name text, value text, is_local boolean) RETURNS text LANGUAGE plpgsql AS $$
     BEGIN
-        IF name LIKE 'tcp%' THEN RAISE insufficient_privilege USING MESSAGE = 'permission denied: ' || name; END IF;
+        IF name LIKE '{refused}%' THEN RAISE insufficient_privilege USING MESSAGE = 'permission denied: ' || name; END IF;
         RETURN pg_catalog.set_config(name, value, is_local);
     END $$;
     ALTER ROLE bank SET search_path = public, pg_catalog
@@ -25,9 +27,9 @@ kit = kit_fixture(adapter_params(*POSTGRESQL_ADAPTERS))
 
 
 @pytest.fixture
-def refusing_server(postgres):
+def refusing_server(postgres, request):
     with postgres.connect() as db:
-        db.execute(REFUSING)
+        db.execute(REFUSING.format(refused=request.param))
         db.commit()
         yield
         db.execute("DROP FUNCTION public.set_config; ALTER ROLE bank RESET search_path")
@@ -48,9 +50,32 @@ async def settings_of_two_handlers(kit, place, **options):
 
 
 async def test_a_handler_has_the_keepalives_and_the_timeout(kit, memory_broker):
-    assert await settings_of_two_handlers(kit, memory_broker, database_tcp_timeout_s=30) == "15 3 30000"
+    assert await settings_of_two_handlers(kit, memory_broker) == "15 3 30000"
 
 
+async def test_the_timeout_can_be_left_to_the_server(kit, memory_broker):
+    assert await settings_of_two_handlers(kit, memory_broker, database_tcp_timeout_s=None) == "15 3 0"
+
+
+@pytest.mark.parametrize("refusing_server", ["tcp_user_timeout"], indirect=True)
+async def test_a_refused_timeout_leaves_the_keepalives_and_no_warning(refusing_server, kit, memory_broker, caplog):
+    assert await settings_of_two_handlers(kit, memory_broker) == "15 3 0"
+    assert [each.message for each in caplog.records if each.levelname == "WARNING"] == []
+
+
+@pytest.mark.long
+@pytest.mark.needs_postgres
+@pytest.mark.needs_pgbouncer
+@pytest.mark.parametrize("kit", ["psycopg"], indirect=True)
+async def test_the_settings_end_with_the_transaction_behind_pgbouncer(kit, postgres, memory_broker):
+    with PgBouncer(postgres) as pooler:
+        kit.where = f"postgresql://bank@127.0.0.1:{pooler.port}/postgres"
+        assert await settings_of_two_handlers(kit, memory_broker) == "15 3 30000"
+        with psycopg.connect(kit.where) as next_client:
+            assert next_client.execute("SHOW tcp_user_timeout").fetchone() == ("0",)
+
+
+@pytest.mark.parametrize("refusing_server", ["tcp"], indirect=True)
 async def test_a_refusal_is_logged_once_and_uses_no_attempt(refusing_server, kit, memory_broker, caplog):
     assert await settings_of_two_handlers(kit, memory_broker) != "it"
     assert caplog.text.count("The database refuses TCP keepalive settings") == 1

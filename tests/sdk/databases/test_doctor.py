@@ -1,6 +1,7 @@
 """`tallymq doctor` names each fault of a database, and its fixes work."""
 
 import re
+import sqlite3
 import time
 
 import pytest
@@ -242,10 +243,20 @@ def test_a_sequence_that_is_behind_its_table_is_found_and_the_printed_statement_
     assert of_check(books.url(), "sequences") == []
 
 
+@pytest.mark.parametrize(("level", "checks"), [("FULL", []), ("NORMAL", []), ("OFF", ["durability"])])
+def test_sqlite_is_a_risk_only_if_the_program_turns_syncs_off(path, level, checks):
+    def connect():
+        connection = sqlite3.connect(path)
+        connection.execute(f"PRAGMA synchronous = {level}")
+        return connection
+
+    assert [each.check for each in examine(connect)] == checks
+
+
 def test_the_exit_code_tells_errors_from_warnings(path, bare_cli):
     books = adapters.sqlite_bank(path)
-    run(books, sql("PRAGMA journal_mode = DELETE"))
-    assert "fix: Run PRAGMA journal_mode = WAL" in bare_cli("doctor", books.url()).out
+    run(books, sql("PRAGMA journal_mode = DELETE", "DROP TABLE tallymq_saga"))
+    assert "fix: Run the SQL that `tallymq migrate sqlite` prints" in bare_cli("doctor", books.url()).out
     assert [bare_cli("doctor", books.url(), *more).code for more in ([], ["--strict"])] == [Exit.OK, Exit.DIFFERENT]
     run(books, sql("PRAGMA journal_mode = WAL", "DROP TABLE tallymq_txn"))
     ran = bare_cli("doctor", books.url(), "-o", "json")

@@ -19,6 +19,7 @@ from tallymq import ConfigurationError, Tally
 from tallymq._base.threads import DaemonThreads
 from tallymq._db.background_sql import BackgroundSql
 from tallymq._db.sources import pools, source_of
+from tallymq._db.steps import Statement
 from tests.support.paths import PYTHON314
 from tests.support.sdk import adapters
 from tests.support.sdk.adapters import SUBTRACT, on_cursor
@@ -76,12 +77,24 @@ def test_ssl_ca_in_a_mysql_url_verifies_the_server(mysql, certificates):
             cursor.execute("SHOW STATUS LIKE 'Ssl_cipher'")
             return cursor.fetchone()[1]
 
+    assert cipher("ssl-mode=PREFERRED")
     assert cipher(f"ssl_ca={certificates}/ours/ca.pem")
     assert (bool(cipher("ssl-mode=REQUIRED")), cipher("ssl-mode=DISABLED")) == (True, "")
     with pytest.raises(pymysql.OperationalError, match="CERTIFICATE_VERIFY_FAILED"):
         cipher(f"ssl_ca={certificates}/other/ca.pem")
     assert cipher(f"ssl_ca={certificates}/other/ca.pem&ssl_verify_cert=False")
     assert cipher("useSSL=true", mysql.url().replace(":", "+pymysql:", 1))
+
+
+@pytest.mark.needs_mariadb
+@pytest.mark.parametrize(("query", "is_encrypted"), [("", True), ("?ssl-mode=DISABLED", False)])
+async def test_async_handlers_of_a_mysql_url_get_tls_that_the_server_offers(mysql, query, is_encrypted):
+    adapter, connection = await source_of(mysql.url() + query).open_async()
+    try:
+        ((_name, cipher),) = (await adapter.execute(connection, Statement("SHOW STATUS LIKE 'Ssl_cipher'"))).rows
+    finally:
+        await adapter.close(connection)
+    assert bool(cipher) == is_encrypted
 
 
 async def test_a_cancelled_check_closes_the_coroutine_that_would_have_connected():
