@@ -16,6 +16,7 @@ from tallymq.proto.rates import HOUR_S, GroupRate, rate_per_second
 DURATION_MS_MAX = 36_525 * 86_400_000
 SIZE_BYTES_MAX = 2**63 - 1
 RATE_MAX = 1_000_000_000
+COUNT_MAX = 999_999_999_999
 TEXT_MAX = 100
 TIME_HINT = 'Write for example "2h ago", "2031-05-06 07:08" (local time), "2031-05-06T07:08:09Z", or Unix seconds.'
 
@@ -39,7 +40,9 @@ _UNITS_BYTES = dict.fromkeys(("b", "byte", "bytes"), 1) | {
 _WHOLE_NUMBER = re.compile(r"\+?(\d{1,100}|\d{1,3}(?:[,_\s]\d{3}){1,5})(?:\.0)?")
 _QUANTITY = re.compile(r"(\d+(?:\.\d+)?)\s*([a-z]+)\s*")
 _AMBIGUOUS_POINT = re.compile(r"(?<![\d.])[1-9]\d{0,2}\.\d{3}(?!\d)")
-_CAPITAL_M = re.compile(r"[\d\s]M(?![A-Za-z])")
+_AMBIGUOUS_COMMA = re.compile(r"(?<![\d.,])(\d+),(\d+)(?![\d.,])")
+_CAPITAL_M = re.compile(r"[\d\s/]M(?![A-Za-z])")
+_HOURS_OR_SECONDS = re.compile(r"\d\s*[hs]", re.IGNORECASE)
 _UNIX_SECONDS = re.compile(r"@?([0-9]{10}(?:\.[0-9]+)?)")
 _UNIX_MS = re.compile(r"@?([0-9]{13})")
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
@@ -49,26 +52,51 @@ class ParseError(ValueError):
     """A text is not a value of the expected kind. The message quotes it and says what to write."""
 
 
+class AmbiguousValue(ParseError):
+    """A text has two readings. The message names both."""
+
+
 def whole_number(text: str) -> int | None:
     """Return a whole number, which may have thousands separators, or None."""
     match = _WHOLE_NUMBER.fullmatch(text.strip())
     return int(re.sub(r"\D", "", match[1])) if match else None
 
 
-def reject_ambiguous_point(text: str) -> None:
-    """Raise ParseError for a number such as 1.500, which means 1500 in many languages."""
-    if number := _AMBIGUOUS_POINT.search(text):
-        raise ParseError(f"the point in {number[0]} could be a decimal point or a thousands separator")
+def reject_ambiguous_number(text: str) -> None:
+    """Raise AmbiguousValue for a number such as 1.500 or 1,5, whose separator means different things by language.
+
+    Try `whole_number` first: where only a whole number fits, 1,500 has one reading.
+    """
+    if len(text) <= TEXT_MAX and (number := _AMBIGUOUS_POINT.search(text) or _AMBIGUOUS_COMMA.search(text)):
+        before, after = re.split("[.,]", number[0])
+        fraction = f"{before}.{after}".rstrip("0").rstrip(".")
+        raise AmbiguousValue(
+            f"{number[0]} could mean {fraction} or, with a thousands separator, {int(before + after)}. Write the "
+            "number that you mean without that separator, or in a smaller unit."
+        )
 
 
-def may_mean_months(text: str) -> bool:
-    """Return whether a text has a quantity such as 1M, which this module reads as minutes."""
-    return bool(_CAPITAL_M.search(text))
+def _reject_months(text: str) -> None:
+    """Raise AmbiguousValue for a quantity such as 6M. Beside hours or seconds, as in 1H30M, it has one reading."""
+    if _CAPITAL_M.search(text) and not _HOURS_OR_SECONDS.search(text):
+        raise AmbiguousValue(
+            f"{text!r} could mean minutes or months; write minutes as 6m, and months in days, as 180d."
+        )
+
+
+def count(text: str, most: int = COUNT_MAX) -> int:
+    """Return a whole number from 0 to `most`, which may have thousands separators. Raises ParseError."""
+    found = whole_number(text)
+    if found is None:
+        reject_ambiguous_number(text)
+    if found is None or found > most:
+        raise ParseError(f"{text[:40]!r} is not a whole number from 0 to {most:,}.")
+    return found
 
 
 def duration(text: str) -> int:
     """Return the milliseconds of a duration such as 500ms, 1.5s or 1h30m; 0 needs no unit. Raises ParseError."""
-    found = 0 if text.strip() == "0" else _rounded(_total(text, _UNITS_MS))
+    found = 0 if text.strip() == "0" else _rounded(_duration_ms(text))
     if found is None:
         raise ParseError(f"{text!r} is not a duration; write for example 500ms, 10s, 10m, 1h30m or 7d.")
     if found > DURATION_MS_MAX:
@@ -79,8 +107,9 @@ def duration(text: str) -> int:
 def size(text: str) -> int:
     """Return the bytes of a size such as 4096, 64MiB or 1.5GB. Raises ParseError."""
     found = whole_number(text)
+    if found is None:
+        reject_ambiguous_number(text)
     if found is None and _QUANTITY.fullmatch(text.strip().lower()):
-        reject_ambiguous_point(text)
         found = _rounded(_total(text, _UNITS_BYTES))
     if found is None:
         raise ParseError(f"{text!r} is not a size; write for example 4096, 64MiB or 10GB.")
@@ -98,6 +127,8 @@ def rate(text: str) -> int:
     """Return messages per second, such as 500 or 10,000/s. `off` and 0 mean no limit. Raises ParseError."""
     plain = text.strip().lower().removesuffix("/s")
     found = 0 if plain in ("off", "none") else whole_number(plain)
+    if found is None:
+        reject_ambiguous_number(text)
     if found is None or found > RATE_MAX:
         raise ParseError(f"{text!r} is not a whole number of messages per second up to {RATE_MAX:,}, or `off`.")
     return found
@@ -107,13 +138,17 @@ def group_rate(text: str) -> GroupRate:
     """Like `rate`, but also read rates per minute or hour, such as 20/m or 100/hour. Raises ParseError."""
     number, slash, unit = text.lower().partition("/")
     period_ms = _UNITS_MS.get(unit.strip()) if slash else _UNITS_MS["s"]
-    count = 0 if number.strip() in ("off", "none") else whole_number(number)
-    if count is None or period_ms is None or not _UNITS_MS["s"] <= period_ms <= _UNITS_MS["h"]:
+    messages = 0 if number.strip() in ("off", "none") else whole_number(number)
+    if messages is None:
+        reject_ambiguous_number(text)
+    if _CAPITAL_M.search(text[len(number) :]):
+        raise AmbiguousValue(f"{text!r} could mean per minute or per month; write {number.strip()}/m for the first.")
+    if messages is None or period_ms is None or not _UNITS_MS["s"] <= period_ms <= _UNITS_MS["h"]:
         raise ParseError(
             f"{text!r} is not a whole number of messages per second, minute or hour, such as 500, 20/m or 100/h, "
             "or `off`."
         )
-    per_hour = count * _UNITS_MS["h"] // period_ms
+    per_hour = messages * _UNITS_MS["h"] // period_ms
     is_whole = per_hour % HOUR_S == 0
     found = GroupRate(rate_per_second(per_hour), 0 if is_whole else per_hour)
     if max(found) > RATE_MAX:
@@ -123,18 +158,12 @@ def group_rate(text: str) -> GroupRate:
 
 def moment(text: str) -> int:
     """Return the Unix milliseconds, at least 1, of a time such as `2h ago` or 2031-05-06T07:08. Raises ParseError."""
+    _reject_months(text)
     plain = " ".join(text.lower().split())
     found = _unix_ms(plain) if len(plain) <= TEXT_MAX else None
     if found is None:
         raise ParseError(f"{text!r} is not a time. {TIME_HINT}")
     return max(round(found), 1)
-
-
-def purge_moment(text: str) -> int:
-    """Like `moment`, but reject `6M ago`: read as minutes, it would purge months of messages that should stay."""
-    if may_mean_months(text):
-        raise ParseError(f"{text!r} could mean minutes or months; write minutes as 6m, and months in days, as 180d.")
-    return moment(text)
 
 
 def identity(text: str) -> bytes:
@@ -150,6 +179,12 @@ def place(text: str) -> bytes:
         return bytes.fromhex(text)
     except ValueError:
         raise ParseError(f"{text!r} is not a place that an earlier command printed.") from None
+
+
+def _duration_ms(text: str) -> float | None:
+    _reject_months(text)
+    reject_ambiguous_number(text)
+    return _total(text, _UNITS_MS)
 
 
 def _total(text: str, units: Mapping[str, int]) -> float | None:
@@ -180,7 +215,7 @@ def _unix_ms(text: str) -> float | None:
         return int(match[1])
     if _DATE.match(text):
         return _local_ms(text)
-    ago_ms = _total(text.removeprefix("-").removesuffix("ago"), _UNITS_MS)
+    ago_ms = _duration_ms(text.removeprefix("-").removesuffix("ago"))
     return None if ago_ms is None else time.time() * 1_000 - ago_ms
 
 

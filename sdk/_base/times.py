@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
 from datetime import datetime, timedelta
 
 from tallymq.exceptions import ConfigurationError
@@ -20,8 +19,12 @@ def time_ms(name: str, value: object) -> int:
     elif isinstance(value, timedelta):
         found = (time.time() - abs(value.total_seconds())) * 1_000
     elif isinstance(value, str | int | float):
-        with suppress(parsing.ParseError):
+        try:
             found = parsing.moment(str(value))
+        except parsing.AmbiguousValue as error:
+            raise ConfigurationError(f"{name}: {error}") from None
+        except parsing.ParseError:
+            found = None
     if found is None:
         raise ConfigurationError(f"{name} is not a time: {value!r}.", hint=parsing.TIME_HINT)
     return max(round(found), 1)

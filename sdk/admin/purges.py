@@ -12,9 +12,8 @@ from tallymq._base.records import check_name
 from tallymq._transport.attempts import ACTS_AGAIN, forbid_repeat
 from tallymq.admin._calls import Caller, built, operation
 from tallymq.admin._reading import result
-from tallymq.exceptions import ConfigurationError, TallyError
+from tallymq.exceptions import TallyError
 from tallymq.proto import admin_pb2 as pb
-from tallymq.proto import parsing
 from tallymq.types import Time
 
 
@@ -151,12 +150,7 @@ class PurgeOperations(Caller):
 
 
 def _time_ms(name: str, value: Time | None) -> int:
-    if not isinstance(value, str):
-        return 0 if value is None else times.time_ms(name, value)
-    try:
-        return parsing.purge_moment(value)
-    except parsing.ParseError as error:
-        raise ConfigurationError(f"{name}: {error}") from None
+    return 0 if value is None else times.time_ms(name, value)
 
 
 def _preview(topic: pb.Topic, replies: list[pb.PurgeTopicReply], *, delayed: bool) -> TopicPurge:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable
 from typing import Literal, NamedTuple, Unpack
 
@@ -13,16 +12,13 @@ from tallymq.admin import Account, QuotaChanges, Quotas
 from tallymq.cli.command import Command, Group, Run, delete_each, names_to_delete, parameters, pass_run
 from tallymq.cli.printer import Column, Item, item_of
 from tallymq.cli.slips import warn_of_slips
-from tallymq.cli.values import byte_rate, rate, size, valid_text
+from tallymq.cli.values import byte_rate, count, rate, size, valid_text
 
 _OFF = ("off", "none")
 
 
 def _count(text: str) -> int:
-    plain = text.strip().lower()
-    if plain not in _OFF and not re.fullmatch(r"[0-9]{1,12}|[0-9]{1,3}([,_][0-9]{3}){1,3}", plain):
-        raise click.BadParameter(f"{text!r} is not a whole number, or `off`.")
-    return 0 if plain in _OFF else int(plain.replace(",", ""))
+    return 0 if text.strip().lower() in _OFF else count(text)
 
 
 def _size(text: str) -> int:

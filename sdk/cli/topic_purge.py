@@ -11,7 +11,7 @@ from tallymq.cli.command import Command, Run, confirm, dry_run_option, pass_run,
 from tallymq.cli.exits import Exit
 from tallymq.cli.failure import Failure, PartlyDone, required
 from tallymq.cli.printer import Column, Item, Printer, item_of
-from tallymq.cli.values import purge_moment, valid_text
+from tallymq.cli.values import moment, valid_text
 from tallymq.types import utc_time
 
 LOSS_COLUMNS = (Column("GROUP", "group"), Column("LOSES UNFINISHED", "messages", right=True))
@@ -26,9 +26,9 @@ LOSS_COLUMNS = (Column("GROUP", "group"), Column("LOSES UNFINISHED", "messages",
     ),
 )
 @click.argument("name", type=valid_text)
-@click.option("--before", type=purge_moment, metavar="TIME", help="Only messages before this time.  [default: all]")
+@click.option("--before", type=moment, metavar="TIME", help="Only messages before this time.  [default: all]")
 @click.option("--delayed", is_flag=True, help="Purge delayed messages instead, by when they were published.")
-@click.option("--since", type=purge_moment, metavar="TIME", help="With --delayed: only those published since then.")
+@click.option("--since", type=moment, metavar="TIME", help="With --delayed: only those published since then.")
 @dry_run_option
 @yes_option
 @pass_run

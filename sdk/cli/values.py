@@ -35,13 +35,13 @@ def _for_click(parse: Callable[[str], _Value]) -> Callable[[str], _Value]:
     return parsed
 
 
+count = _for_click(parsing.count)
 duration = _for_click(parsing.duration)
 size = _for_click(parsing.size)
 byte_rate = _for_click(parsing.byte_rate)
 rate = _for_click(parsing.rate)
 group_rate = _for_click(parsing.group_rate)
 moment = _for_click(parsing.moment)
-purge_moment = _for_click(parsing.purge_moment)
 identity = _for_click(parsing.identity)
 place = _for_click(parsing.place)
 

@@ -227,15 +227,15 @@ def _read_number(text: str, unit: str) -> int | None:
     if (whole := parsing.whole_number(text)) is not None:
         return whole
     try:
-        parsing.reject_ambiguous_point(text)
-    except parsing.ParseError as error:
+        parsing.reject_ambiguous_number(text)
+        if unit in _QUANTITIES:
+            return _QUANTITIES[unit](text)
+    except parsing.AmbiguousValue as error:
         raise BadValue(str(error)) from None
+    except parsing.ParseError:
+        return None
     if unit == "%" and (percent := _PERCENT.fullmatch(text)):
         return None if 0 < float(percent[1]) < 1 else round(float(percent[1]))
-    # "1M" may mean a month, and a node that read it as a minute would delete what it should keep.
-    if unit in _QUANTITIES and not parsing.may_mean_months(text):
-        with suppress(parsing.ParseError):
-            return _QUANTITIES[unit](text)
     return None
 
 

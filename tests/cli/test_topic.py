@@ -52,7 +52,7 @@ def test_update_sends_the_class_the_rate_and_the_pause(tallymq: Tallymq, server:
     assert "--class from normal to bulk, --max-rate from no limit to 5,000/s, --pause from off to on" in done.err
     request = server.asked["UpdateTopic"][-1]
     assert (request.topic_class, request.max_rate, request.paused) == (admin.TOPIC_CLASS_BULK, 5_000, True)
-    assert "whole number of messages per second" in tallymq("topic", "update", "t", "--max-rate", "1,5").err
+    assert "could mean 1.5 or" in tallymq("topic", "update", "t", "--max-rate", "1,5").err
 
 
 def test_create_asks_for_order_by_key(tallymq: Tallymq, server: Canned) -> None:

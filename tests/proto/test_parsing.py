@@ -53,12 +53,42 @@ def test_the_smallest_and_the_largest_values() -> None:
     assert [parsing.size(text) for text in ("0", f"{2**63 - 1}B")] == [0, parsing.SIZE_BYTES_MAX]
 
 
-@pytest.mark.parametrize("text", ["", "10", "m", "-1s", "1,5s", "1h30", "0.1ms", "2 months", "36526d", "1s" * 51])
+@pytest.mark.parametrize("text", ["", "10", "m", "-1s", "1h30", "0.1ms", "2 months", "36526d", "1s" * 51])
 def test_what_is_no_duration_is_rejected(text: str) -> None:
     with pytest.raises(click.BadParameter, match=r"not a duration|100 years"):
         values.duration(text)
     with pytest.raises(ConfigurationError, match=r"not a duration|100 years"):
         duration_ms("delay", text)
+
+
+@pytest.mark.parametrize(
+    ("parse", "text", "readings"),
+    [
+        (parsing.duration, "6M", "minutes or months"),
+        (parsing.duration, "1 M 15d", "minutes or months"),
+        (parsing.moment, "6M ago", "minutes or months"),
+        (parsing.group_rate, "20/M", "per minute or per month"),
+        (parsing.duration, "1.500h", "1.5 or, .* 1500"),
+        (parsing.moment, "1,5h ago", "1.5 or, .* 15"),
+        (parsing.size, "1,500MB", "1.5 or, .* 1500"),
+        (parsing.byte_rate, "1,5MB/s", "1.5 or, .* 15"),
+        (parsing.rate, "1.000/s", "1 or, .* 1000"),
+        (parsing.group_rate, "1,5/m", "1.5 or, .* 15"),
+        (parsing.count, "1,5", "1.5 or, .* 15"),
+    ],
+)
+def test_a_spelling_with_two_readings_is_refused_with_both(parse, text: str, readings: str) -> None:
+    with pytest.raises(parsing.AmbiguousValue, match=f"could mean {readings}"):
+        parse(text)
+
+
+def test_similar_spellings_with_one_reading_are_read() -> None:
+    minutes = ("90m", "90 MIN", "1H30M", "89M60S", "1.5h", "1.5000h")
+    assert {parsing.duration(text) for text in minutes} == {5_400_000}
+    assert parsing.duration("0.250s") == 250
+    assert parsing.rate("1,500/s") == parsing.size("1,500") == parsing.size("1.5KB") == 1_500
+    assert parsing.size("6MB") == 6_000_000
+    assert parsing.moment("2027-01-05 10:00:00.500Z") == TEN_O_CLOCK_MS + 500
 
 
 @pytest.mark.parametrize("text", ["", "MiB", "-1", "1G", "1.500GB", "0.1B", "1MB1KB", "1MB/s", "9" * 30, "9" * 5_000])

@@ -73,9 +73,9 @@ def test_every_source_accepts_the_same_forms(tmp_path, monkeypatch, key):
 @pytest.mark.parametrize(
     ("key", "text", "cause"),
     [
-        ("dead_letters_kept_ms", "1M", "a duration such as"),
+        ("dead_letters_kept_ms", "1M", "minutes or months"),
         ("dead_letters_kept_ms", "0.1ms", "a duration such as"),
-        ("dead_letters_kept_ms", "1,5s", "a duration such as"),
+        ("dead_letters_kept_ms", "1,5s", "could mean 1.5 or"),
         ("dead_letters_kept_ms", "1.500s", "thousands separator"),
         ("dead_letters_kept_ms", "-1s", "a duration such as"),
         ("segment_bytes", "1G", "a size such as"),

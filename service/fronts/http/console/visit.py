@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeVar
 from urllib.parse import urlencode
 
-from tallymq.proto.parsing import ParseError
+from tallymq.proto.parsing import ParseError, count
 from tallymq.service.core.access import policy
 from tallymq.service.core.access.authorizer import Principal
 from tallymq.service.core.admin.access.users import AuthStatus
@@ -79,12 +79,7 @@ class Visit:
 
     def number(self, name: str, *, most: int = 2**31 - 1) -> int:
         """Return a whole number from 0 to `most`, which may have thousands separators."""
-        digits = self.text(name).replace(",", "").replace("_", "")
-        if not self.text(name):
-            return 0
-        if not (digits.isascii() and digits.isdigit() and len(digits) < 20 and int(digits) <= most):
-            raise invalid(f"{_label(name)}: {self.text(name)[:40]!r} is not a whole number from 0 to {most:,}.")
-        return int(digits)
+        return self.parsed(name, lambda text: count(text, most), 0)
 
 
 def _label(name: str) -> str:
