@@ -31,7 +31,8 @@ CONNECT_SHARE = 0.75
 """The part of the timeout in which to connect. It ends first, so that its expiry shows that nothing was sent."""
 KEEP_ALIVE_S = 1.5
 """Below the idle timeout of common servers, which could otherwise close a connection under a new request."""
-_UNAVAILABLE = frozenset({429, 502, 503, 504})
+_UNAVAILABLE = frozenset({429, 502, 503, 504, 521, 522, 523, 524})
+"""Cloudflare answers 521 to 524 where other proxies answer 502 or 504."""
 
 
 class _Answer(Struct):

@@ -172,9 +172,10 @@ async def test_an_outage_spends_no_attempts(tmp_path, count):
         await hooks.create()
         status = await eventually(hooks.status, lambda status: status.failed > count * ATTEMPTS)
         assert (status.state, status.last_error[:14]) == ("down", "cannot connect")
-        receiver.answer = lambda _: (429, 502, 503, 504)[len(receiver.requests) % 4]
+        outages = (429, 502, 503, 504, 521, 522, 523, 524)
+        receiver.answer = lambda _: outages[len(receiver.requests) % len(outages)]
         await receiver.listen()
-        await until(lambda: len(receiver.requests) > count * ATTEMPTS)
+        await until(lambda: len(receiver.requests) > max(count * ATTEMPTS, len(outages)))
         receiver.answer = lambda _: 200
         await hooks.until_settled()
         assert (set(attempts(receiver)), await hooks.dead_letters()) == ({1}, [])
