@@ -78,6 +78,8 @@ class HttpFront:
     async def _listen(self, key: str, listen: Address) -> None:
         has_api = key == api_key(self._settings)
         application = web.Application(middlewares=[self._guarded if has_api else _pages_only])
+        if is_loopback(listen.host):
+            application.middlewares.insert(0, self._local_metrics)
         self._pages.add_to(application)
         tls: ssl.SSLContext | None = None
         if has_api:
@@ -94,6 +96,14 @@ class HttpFront:
             self._tls_servers.append((server, has_api))
         if has_api:
             self.api_url = f"{'https' if tls else 'http'}://{dialable(str(Address(listen.host, port)))}"
+
+    @web.middleware
+    async def _local_metrics(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        try:
+            self._guard.check_metrics_host(request)
+        except Refused as refused:
+            return problem_response(refused)
+        return await handler(request)
 
     @web.middleware
     async def _guarded(self, request: web.Request, handler: Handler) -> web.StreamResponse:

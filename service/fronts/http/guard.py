@@ -64,6 +64,15 @@ class Guard:
         if is_plain and not is_loopback(request.get_extra_info("sockname", ("",))[0]):
             raise Refused(Error.TLS_REQUIRED)
 
+    def check_metrics_host(self, request: web.Request) -> None:
+        """On a loopback listener: reject DNS rebinding for /metrics, which names topics, groups and tenants."""
+        if request.path != "/metrics":
+            return
+        host = _host_of(request.headers.get("Host", "localhost"))
+        if not (is_loopback(host) or is_ip(host) or host in self._hosts):
+            hint = "Use an IP address or localhost, also in a proxy's Host header, or add the name to `http_hosts`."
+            raise Refused(Error.UNKNOWN_HOST, host, hint=hint)
+
     def is_cross_origin(self, request: web.Request) -> bool:
         """Return whether a browser sent a request on behalf of another site. Other clients send neither header."""
         site, origin = request.headers.get("Sec-Fetch-Site", "none"), request.headers.get("Origin")

@@ -44,6 +44,15 @@ async def test_browsers_on_other_sites_and_unknown_hosts_change_nothing(http: Ht
         await http.ok("GET /v1/topics", headers=headers)
 
 
+@pytest.mark.parametrize("options", [{}, {"listen_http": "127.0.0.1:0"}], ids=["with the API", "apart"])
+async def test_metrics_on_loopback_are_not_served_under_a_foreign_name(tmp_path: Path, options) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    async with http_node(tmp_path, listen_metrics=address, http_hosts="mq.example", **options) as http:
+        for host, status in [("other.example", 421), ("localhost", 200), ("192.0.2.1:80", 200), ("mq.example", 200)]:
+            headers = {"Host": host, "X-Forwarded-For": "192.0.2.2"}
+            assert (await http.send("GET /metrics", f"http://{address}", headers=headers)).status == status, host
+
+
 async def test_a_load_balancer_is_accepted_by_its_configured_name(tmp_path: Path) -> None:
     async with http_node(tmp_path, http_hosts="https://MQ.example:443/, second.example") as http:
         for host in ("mq.example", "second.example:8443", "192.0.2.1"):
