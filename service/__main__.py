@@ -213,7 +213,7 @@ def _add_settings_options(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--processes", metavar="N", help="run a cluster of N node processes on this machine (1)")
     parser.add_argument(
-        "--insecure", action="store_const", const="true", help="allow listening beyond loopback without TLS"
+        "--insecure", action="store_const", const="true", help="serve other hosts without TLS and without a key"
     )
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="set any other setting")
 

@@ -21,7 +21,7 @@ from tallymq.proto.access_keys import RECOVERY_ERROR_FILE, RECOVERY_FILE, digest
 
 _Mode = Literal["off", "audit_only", "enforcing"]
 EFFECTS = {
-    "off": "Authorization is off: grants are kept, but not checked.",
+    "off": "Authorization is off: only callers on other hosts need grants, unless the nodes trust the network.",
     "audit_only": 'Authorization is audit-only: the nodes log "would be denied", and allow the call.',
     "enforcing": "Authorization is enforced: everything that is not granted is denied.",
 }
@@ -71,8 +71,11 @@ def enable(run: Run, audit_only: bool, name: str | None) -> None:
 @yes_option
 @pass_run
 def disable(run: Run, yes: bool) -> None:
-    """Stop checking grants. Users, keys and grants are kept."""
-    confirm("Let every client read, change and delete everything?", yes=yes)
+    """Stop checking the grants of trusted clients. Users, keys and grants are kept.
+
+    Nodes trust their own machines and client certificates, and with `insecure` everybody.
+    """
+    confirm("Let every client that the nodes trust read, change and delete everything?", yes=yes)
     _set_mode(run, "off")
 
 

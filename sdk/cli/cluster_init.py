@@ -164,7 +164,7 @@ def cluster_init(
         run.printer.say(drop_in_advice(data))
     run.printer.say(f"Then check the cluster: tallymq {shlex.join(options)} cluster health")
     run.printer.say(f"Guard {out}: its keys control the cluster.")
-    run.printer.say("Any client can use the cluster until authorization is on: see docs/runbooks/deployment.md.")
+    run.printer.say("Clients on other hosts need access keys. docs/runbooks/deployment.md leads to the first one.")
 
 
 Layout = NewCluster

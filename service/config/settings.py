@@ -107,7 +107,9 @@ CORE_SETTINGS: tuple[Setting, ...] = (
         "Replicas of each shard except shard 0, at most, in a new cluster.",
         "with fewer, one lost disk stops a shard permanently",
     ),
-    Setting("insecure", "flag", False, "", "Allow listening beyond loopback without TLS."),
+    Setting(
+        "insecure", "flag", False, "", "Serve other hosts without TLS, and without a key while authorization is off."
+    ),
     Setting("server_certificate", "path", "", "PEM", "Certificate of this node for clients."),
     Setting("server_key", "path", "", "PEM", "Its private key."),
     Setting("client_ca", "path", "", "PEM", "Certificate authority of clients' certificates."),

@@ -17,6 +17,19 @@ async def test_the_sign_in_form_is_not_offered_where_the_key_would_travel_in_pla
             assert ('name="credential"' in page, "only over TLS or loopback" in page) == (is_tls, not is_tls)
 
 
+async def test_another_host_must_sign_in_to_a_new_cluster(tmp_path, monkeypatch):
+    monkeypatch.setattr(Guard, "caller_of", lambda *_, **__: Caller("192.0.2.1", is_tls=True))
+    async with http_node(tmp_path) as http:
+        page = await http.send("GET /console/cluster", allow_redirects=False)
+        assert page.headers["Location"].startswith("/console/login")
+        assert (await http.send("GET /v1/topics")).problem == (401, "UNAUTHENTICATED")
+
+
+async def test_a_number_with_two_readings_is_refused(tmp_path):
+    async with http_node(tmp_path) as http:
+        assert "could mean 1.5 or" in (await http.send("GET /?minutes=1,5")).body.decode()
+
+
 async def test_cookies_are_secure_if_the_browser_used_https_to_a_proxy(tmp_path):
     async with http_node(tmp_path, http_hosts="mq.example") as http:
         for headers, is_secure, is_bound in [

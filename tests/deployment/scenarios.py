@@ -88,12 +88,13 @@ def chart(engine):
     cluster.helm_options += ["--set", "serviceMonitor.enabled=true"]
     cluster.follow(runbook("kubernetes", "Installing"))
     for workload, metric in (("tallymq", "tallymq_log_bytes"), ("tallymq-gateway", "tallymq_gateway_ready")):
-        engine.operator.shell(f"{CURL} --cacert tallymq-certs/ca.pem https://{workload}.mq.svc:7072/v1/topics")
+        expect_strangers_to_be_denied(engine, "tallymq-certs/ca.pem", f"{workload}.mq.svc")
         assert metric in scrape(engine, cluster, workload)
     gateway = f"{CURL} --cacert tallymq-certs/ca.pem -H 'Accept: application/json' https://tallymq-gateway.mq.svc:7072"
     engine.operator.shell(f"{gateway}/health | jq -e '[.nodes[]] == [true, true, true]'")
     cluster.follow(runbook("kubernetes", "Turning on authorization"))
     expect_strangers_to_be_denied(engine, "tallymq-certs/ca.pem", "localhost")
+    assert engine.operator.shell("stat --format %a admin.key check.key").split() == ["600", "600"]
     return cluster
 
 
@@ -187,11 +188,12 @@ def chart_with_zones_and_issued_certificates(engine):
     values = "nodes.certificateSecretName=issued,gateways.certificateSecretName=issued,serviceMonitor.enabled=true"
     cluster.helm_options += ["--set", values]
     cluster.follow(line.replace("replicas=2", "replicas=1") for line in runbook("kubernetes", "Installing"))
-    publish(engine, "--server tallymq-gateway.mq.svc --tls-ca issuer/ca.pem --forwarding always")
     assert "tallymq_log_bytes" in scrape(engine, cluster, "tallymq")
     cluster.follow(
         line.replace("tallymq-certs", "issuer") for line in runbook("kubernetes", "Turning on authorization")
     )
+    through_gateway = "--server tallymq-gateway.mq.svc --tls-ca issuer/ca.pem --forwarding always"
+    publish(engine, f"{through_gateway} --credential-file admin.key")
     cluster.follow(runbook("kubernetes", "Setting zones"))
     engine.operator.shell("""tallymq node list -o json | jq -e 'map(.zone) == ["a", "b", "c"]'""")
     cluster.follow(runbook("kubernetes", "Adding a node"))
@@ -219,15 +221,16 @@ def chart_restore_and_recovery(engine):
         pod.read_only["/mnt/backups"] = engine.volume("operator") / "backups"
     options = re.search(r"--backup \S+ --epoch [\w-]+", cluster.pods["tallymq-0"].shell(first.partition(" -- ")[2]))[0]
     cluster.follow(line.replace("--backup ID --epoch EPOCH", options) for line in rest)
-    engine.operator.shell("mosquitto_pub -h tallymq.mq.svc -p 8883 --cafile tallymq-certs/ca.pem -q 1 -t orders -m new")
+    over_loopback = "mosquitto_pub -h localhost -p 8883 --cafile /etc/tallymq/tls/ca.pem"
+    cluster.pods["tallymq-0"].shell(f"{over_loopback} -q 1 -t orders -m new")
 
     lost = ("tallymq-1", "tallymq-2")
     for name in lost:
         cluster.pods[name].stop()
     cluster.follow(runbook("kubernetes", "Recovering from a lost majority"))
     assert [cluster.pods[name].process.wait(TIMEOUT_S) for name in lost] == [2, 2]
-    assert "first-order" in cluster.pods["tallymq-0"].shell("tallymq message tail orders")
     cluster.follow(runbook("kubernetes", "Turning on authorization"))
+    assert "first-order" in engine.operator.shell("tallymq message tail orders")
     for name in lost:
         cluster.follow(line.replace("tallymq-3", name) for line in runbook("kubernetes", "Adding a node")[:2])
         cluster.follow([f"kubectl delete pod {name}"])

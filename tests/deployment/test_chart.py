@@ -71,6 +71,17 @@ def test_settings_become_variables_in_the_forms_that_a_node_reads(objects):
     assert [variables[f"TALLYMQ_{name}"] for name in names] == ["1073741824", "10s", "false", "ann,bo"]
 
 
+@pytest.mark.parametrize(("values", "held"), [("", "true"), (",nodes.settings.hold-upgrades=false", "false")])
+def test_nodes_hold_upgrades_unless_told_otherwise(values, held):
+    objects = render_chart(*IMAGE, "--set", f"gateways.replicas=1{values}")
+
+    def values_of(pod):
+        return [each["value"] for each in pod["containers"][0]["env"] if each["name"] == "TALLYMQ_HOLD_UPGRADES"]
+
+    assert values_of(pod_of(objects)) == [held]
+    assert values_of(pod_of(objects, "Deployment", "tallymq-gateway")) == []
+
+
 def test_every_node_takes_its_ca_from_the_secret_even_if_it_has_joined(objects):
     variables = {each["name"]: each.get("value") for each in pod_of(objects)["containers"][0]["env"]}
     assert variables["TALLYMQ_PEER_CA"] == "/etc/tallymq/tls/ca.pem"

@@ -55,8 +55,8 @@ storage:
 
 nodes:
   replicas: 3
-  # Settings of docs/configuration.md, such as `check_after_ms: 10s`. Set `hold_upgrades: true`, so that `helm rollback`
-  # can undo an upgrade until you run `tallymq cluster finish-upgrade`.
+  # Settings of docs/configuration.md, such as `check_after_ms: 10s`. `hold_upgrades` is true here, so that
+  # `helm rollback` can undo an upgrade until you run `tallymq cluster finish-upgrade`.
   settings: {}
   # Serve MQTT on port 8883, or on 1883 without TLS.
   mqtt: false
@@ -129,7 +129,7 @@ gateways:
 relay:
   # One is enough to send everything. A second takes over sooner than a pod restarts.
   replicas: 0
-  # Required: the Secret with the key `database-url`, and for a cluster with authorization `credential`.
+  # Required: the Secret with the key `database-url`, and with TLS the relay's access key as `credential`.
   secretName: ""
   # Further options, such as [--table, outbox, --columns, debezium].
   args: []

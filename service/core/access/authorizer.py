@@ -33,7 +33,7 @@ class Principal(NamedTuple):
     name: str = ""
     """A user's name, a certificate's common name or `jwt:SUBJECT`; empty for an anonymous caller."""
     is_public: bool = False
-    """Whether an anonymous caller came through a gateway that other hosts can reach."""
+    """Whether it called from another host, or anonymously through a gateway that other hosts can reach."""
     source: str = ""
     """The client's host, without a port."""
     credential: str = ""
@@ -45,6 +45,13 @@ class Principal(NamedTuple):
 
     A webhook gives its revision here, because older servers reject a principal with a new field.
     """
+
+    def for_status(self) -> Principal:
+        """Return the caller as if it were on this machine. Only the nodes' status may be authorized for that one.
+
+        Probes and `node ok-to-stop` need the status before the cluster has its first key.
+        """
+        return self._replace(is_public=False)
 
     def over_mqtt(self) -> Principal:
         """Return the caller for whom the MQTT front has checked its grants on MQTT topics. No client can be it."""
@@ -68,10 +75,17 @@ _NOT_KEYS = frozenset({"", "jwt", "certificate"})
 _FOR_OPERATORS = (Action.CHANGE_NODES, Action.FORCE_DECISION, Action.MANAGE_ACCESS)
 _STATUS = (Action.DISCOVER, Action.DESCRIBE)
 _STREAMS = (Action.CONSUME, Action.DECIDE)
+_HOW_TO_GET_A_KEY = (
+    "On a node's machine, `tallymq auth recover --data DIRECTORY` prints the administrator's key. With that key, run "
+    "`tallymq auth enable`, and give each program a key and grants: see docs/runbooks/deployment.md."
+)
 
 
 class Authorizer:
-    """Decides by the grants of `policy`. Until they are enforced, it only restricts some actions to operators."""
+    """Decides by the grants of `policy`.
+
+    While the mode is off, only callers on other hosts need grants, and some actions are restricted to operators.
+    """
 
     def __init__(
         self,
@@ -79,7 +93,11 @@ class Authorizer:
         nodes_need_name: bool = False,
         has_peer_certificates: bool = False,
         is_revoked: Callable[[str, int], bool] = lambda _name, _issued_ms: False,
+        *,
+        trusts_network: bool = False,
     ) -> None:
+        self._trusts_network = trusts_network
+        """Whether callers on other hosts need no grants while the mode is off."""
         self.operators = operators
         """Names of the operators. If there are none, every caller is one."""
         self.nodes_need_name = nodes_need_name
@@ -157,7 +175,8 @@ class Authorizer:
 
     def authorize(self, principal: Principal, action: Action, resource: Resource) -> None:
         """Raise Refused UNAUTHENTICATED, PERMISSION_DENIED or NOT_AN_OPERATOR unless the principal may do this."""
-        if self._is_open and not principal.credential and action not in _FOR_OPERATORS:
+        is_trusted = self._trusts_network or not principal.is_public
+        if self._is_open and is_trusted and not principal.credential and action not in _FOR_OPERATORS:
             return
         if not self._is_current and principal.credential != SYSTEM.credential and action is not Action.JOIN:
             # A node that starts without a quorum still describes itself, by the policy that it has stored.
@@ -220,6 +239,9 @@ class Authorizer:
         mode = self.policy.mode
         if mode is AuthMode.ENFORCING or (mode is AuthMode.AUDIT_ONLY and action is Action.MANAGE_ACCESS):
             return self.missing_grant(principal, action, resource)
+        is_distrusted = mode is AuthMode.OFF and principal.is_public and not self._trusts_network
+        if is_distrusted and (denial := self._denial_of_other_host(principal, action, resource)):
+            return denial
         if action not in _FOR_OPERATORS or self.policy.allows(principal.name, action, resource):
             return None
         return self._not_an_operator(principal, action)
@@ -238,6 +260,17 @@ class Authorizer:
         if action is Action.DECIDE and (topic := topic_of_reserved(resource.name)):
             action, resource = Action.PUBLISH, Resource("topic", topic)
         return Refused(Error.PERMISSION_DENIED, f"{principal.name} lacks {PERMISSIONS[action][0]} on {_text(resource)}")
+
+    def _denial_of_other_host(self, principal: Principal, action: Action, resource: Resource) -> Refused | None:
+        """While the mode is off: hold a caller to its grants, so that a forgotten `auth enable` opens nothing."""
+        if not principal.name:
+            message = "A client on another host needs an access key. Only loopback is exempt."
+            return Refused(Error.UNAUTHENTICATED, message=message, hint=_HOW_TO_GET_A_KEY)
+        # The operator has chosen the holders of certificates, and an administrator could grant itself anything.
+        is_certified = principal.direct().credential == "certificate"
+        if is_certified or self.policy.allows(principal.name, Action.MANAGE_ACCESS, CLUSTER):
+            return None
+        return self.missing_grant(principal, action, resource)
 
     def _lapse(self, principal: Principal) -> str:
         """Return why the credential that a front accepted is no longer valid, or "" if it still is.
@@ -300,7 +333,14 @@ def build_authorizer(settings: ServerSettings, is_revoked: Callable[[str, int], 
     """Return the authorizer of a node."""
     if settings.operators and not settings.client_certificate_required:
         log.warning("no client can be an operator: `operators` needs `client_ca` and `client_certificate_required`")
-    return Authorizer(settings.operators, nodes_need_name(settings), settings.peer_certificate is not None, is_revoked)
+    return Authorizer(
+        settings.operators,
+        nodes_need_name(settings),
+        settings.peer_certificate is not None,
+        is_revoked,
+        # With `client_certificate_required`, only hosts that the operator has chosen can connect.
+        trusts_network=settings.insecure or settings.client_certificate_required,
+    )
 
 
 def nodes_need_name(settings: ServerSettings) -> bool:

@@ -75,7 +75,7 @@ class Authenticator:
         is_only = len(headers) == 1 and not certified.name
         for header in headers[:HEADERS_MAX]:
             if credential := _credential_in(header):
-                principal = await self._verified(credential, certified.source, is_protected, is_only)
+                principal = await self._verified(credential, certified, is_protected, is_only)
                 if principal is not None:
                     return principal
         return certified
@@ -83,15 +83,18 @@ class Authenticator:
     async def authenticate_signed(self, caller: Caller, signature: Signature) -> Principal:
         """Return the principal of a signed request. The front checks what was signed. Raises Refused."""
         certified, is_protected = _of_connection(caller)
-        return await self._verified(signature.as_credential(), certified.source, is_protected, True) or certified
+        return await self._verified(signature.as_credential(), certified, is_protected, True) or certified
 
-    async def _verified(self, credential: str, source: str, is_protected: bool, is_only: bool) -> Principal | None:
+    async def _verified(
+        self, credential: str, origin: Principal, is_protected: bool, is_only: bool
+    ) -> Principal | None:
         try:
-            return await self._verify(credential, source, is_protected, is_only)
+            principal = await self._verify(credential, origin.source, is_protected, is_only)
         except Refused as error:
             if error.name == Error.UNAUTHENTICATED:
-                await self._failures.slow_down(source)
+                await self._failures.slow_down(origin.source)
             raise
+        return principal._replace(is_public=True) if principal and origin.is_public else principal
 
 
 def certified_principal(caller: Caller) -> Principal:
@@ -128,7 +131,10 @@ def _of_connection(caller: Caller) -> tuple[Principal, bool]:
         ip = getattr(ip, "ipv4_mapped", None) or ip
         source, is_loopback = str(ip), ip.is_loopback
     name = caller.certified_name
-    principal = Principal(name, source=source, credential="certificate" if name else "", issued_ms=caller.issued_ms)
+    credential = "certificate" if name else ""
+    principal = Principal(
+        name, is_public=not is_loopback, source=source, credential=credential, issued_ms=caller.issued_ms
+    )
     return principal, caller.is_tls or is_loopback
 
 

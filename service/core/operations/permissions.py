@@ -5,6 +5,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Any
 
+from tallymq.proto.broker_logic.dead_letters import Selection
 from tallymq.proto.broker_logic.model import ConsumerOptions, Frame, HalfFrame, Ranges
 from tallymq.service.core.access.authorizer import CLUSTER, UNRESOLVED, Action, Authorizer, Principal, Resource
 from tallymq.service.core.access.policy import Kind
@@ -32,6 +33,11 @@ def may_some(action: Action, kind: Kind) -> Permission:
 def both(first: Permission, second: Permission) -> Permission:
     """Require two permissions."""
     return lambda authorizer, **arguments: (first(authorizer, **arguments), second(authorizer, **arguments))
+
+
+def see_status(action: Action) -> Permission:
+    """Require an action on the cluster, for a call that shows only its status. See `Principal.for_status`."""
+    return lambda authorizer, principal, **_: authorizer.authorize(principal.for_status(), action, CLUSTER)
 
 
 identified = may(Action.DISCOVER)
@@ -72,6 +78,14 @@ def produce_anything(authorizer: Authorizer, principal: Principal) -> None:
 def decide(authorizer: Authorizer, principal: Principal, group: str, **_: object) -> None:
     """Require the right to decide for a producer group."""
     authorizer.authorize(principal, Action.DECIDE, Resource("producer_group", group))
+
+
+def remove_dead_letters(authorizer: Authorizer, principal: Principal, selection: Selection, **_: object) -> None:
+    """Require the right to administer the group. To select by reason, the caller must be able to read the topic."""
+    authorizer.authorize(principal, Action.ADMINISTER, Resource("consumer_group", selection.group))
+    # A reason may quote the body, and the counts of dry runs would spell it out.
+    action = Action.BROWSE if selection.reason else Action.DESCRIBE
+    authorizer.authorize(principal, action, Resource("topic", selection.topic))
 
 
 def consume(authorizer: Authorizer, principal: Principal, group: str, topic: str = UNRESOLVED, **_: object) -> None:

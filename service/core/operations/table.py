@@ -54,6 +54,7 @@ from tallymq.service.core.operations.permissions import (
     may,
     may_some,
     produce,
+    see_status,
     settle,
 )
 from tallymq.service.core.produce.sources import Sources
@@ -62,6 +63,8 @@ from tallymq.service.core.transactions.rollback_holds import RollbackHolds
 
 DESCRIBE, CONSUME, BROWSE, ADMINISTER = Action.DESCRIBE, Action.CONSUME, Action.BROWSE, Action.ADMINISTER
 
+discover_status = see_status(Action.DISCOVER)
+describe_status = see_status(DESCRIBE)
 change_nodes = may(Action.CHANGE_NODES)
 manage_user = may(Action.MANAGE_ACCESS, "user", "name")
 _SET_FILTER = Audit("consumer_group", "group", action=lambda _: "set_filter", if_changed=True)
@@ -166,11 +169,9 @@ OPERATIONS = Table({
                   both(may(DESCRIBE, "consumer_group", "selection.group"), may(BROWSE, "topic", "selection.topic")),
                   retry=True),
         Operation("admin.dead_letters.remove", DeadLetterAdmin.remove, SHARD,
-                  both(may(ADMINISTER, "consumer_group", "selection.group"), may(DESCRIBE, "topic", "selection.topic")),
-                  audit=_REMOVE_DEAD_LETTERS),
+                  permissions.remove_dead_letters, audit=_REMOVE_DEAD_LETTERS),
         Operation("admin.dead_letters.redrive_unless_overtaken", DeadLetterAdmin.redrive_unless_overtaken, SHARD,
-                  both(may(ADMINISTER, "consumer_group", "selection.group"), may(DESCRIBE, "topic", "selection.topic")),
-                  audit=Audit("consumer_group", "group")),
+                  permissions.remove_dead_letters, audit=Audit("consumer_group", "group")),
     ),
     DepartureAdmin: (
         Operation("admin.groups.leave_topic", DepartureAdmin.leave_topic, METADATA,
@@ -247,7 +248,7 @@ OPERATIONS = Table({
         Operation("admin.access.set_auth_mode", AccessAdmin.set_auth_mode, METADATA, manage_cluster, audit=Audit()),
         Operation("admin.access.recover_administrator", AccessAdmin.recover_administrator, METADATA, manage_cluster,
                   audit=Audit("user", "name")),
-        Operation("admin.access.get_auth_status", AccessAdmin.get_auth_status, ANY_NODE, identified,
+        Operation("admin.access.get_auth_status", AccessAdmin.get_auth_status, ANY_NODE, discover_status,
                   also=FILTERS, retry=True),
         Operation("admin.access.get_permission", AccessAdmin.get_permission, ANY_NODE, may_see_permission, retry=True),
     ),
@@ -286,12 +287,12 @@ OPERATIONS = Table({
         Operation("admin.erasure.erase_locally", ErasureAdmin.erase_locally, ANY_NODE, Servers.CERTIFIED, retry=True),
     ),
     NodeAdmin: (
-        Operation("admin.nodes.get_cluster_status", NodeAdmin.get_cluster_status, ANY_NODE, describe_cluster,
+        Operation("admin.nodes.get_cluster_status", NodeAdmin.get_cluster_status, ANY_NODE, describe_status,
                   retry=True),
-        Operation("admin.nodes.list_nodes", NodeAdmin.list_nodes, ANY_NODE, describe_cluster, retry=True),
-        Operation("admin.nodes.get_node", NodeAdmin.get_node, ANY_NODE, identified, also=FILTERS, retry=True),
-        Operation("admin.nodes.list_shards", NodeAdmin.list_shards, ANY_NODE, describe_cluster, retry=True),
-        Operation("admin.nodes.get_shard", NodeAdmin.get_shard, ANY_NODE, describe_cluster, retry=True),
+        Operation("admin.nodes.list_nodes", NodeAdmin.list_nodes, ANY_NODE, describe_status, retry=True),
+        Operation("admin.nodes.get_node", NodeAdmin.get_node, ANY_NODE, discover_status, also=FILTERS, retry=True),
+        Operation("admin.nodes.list_shards", NodeAdmin.list_shards, ANY_NODE, describe_status, retry=True),
+        Operation("admin.nodes.get_shard", NodeAdmin.get_shard, ANY_NODE, describe_status, retry=True),
     ),
     MonitoringAdmin: (
         Operation("admin.monitoring.get_history", MonitoringAdmin.get_history, ANY_NODE, describe_cluster, retry=True),

@@ -21,7 +21,7 @@ _Result = TypeVar("_Result")
 
 @lru_cache(4_096)
 def from_any_host(principal: Principal) -> Principal:
-    """Return the key under which devices share calls. Each has its own address, which no authorization depends on."""
+    """Return the key under which devices share calls. Authorization needs only `is_public` of their addresses."""
     return principal._replace(source="")
 
 

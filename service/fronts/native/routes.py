@@ -17,7 +17,7 @@ async def serve_routes(core: Core, context: Context, principal: Principal) -> No
     """Send routes until the client leaves. Raises Refused when the server ends the stream."""
     await read_first(context, messaging_pb2.WatchRoutesRequest)
     await core.broker.route(principal)
-    # Access does not depend on the host. So clients on many hosts share one recheck, which a gateway forwards.
+    # Access depends only on `is_public`. So clients on many hosts share one recheck, which a gateway forwards.
     caller = principal._replace(source="")
     with core.route_access.watch(caller) as denied, Tasks(on_error=lambda _: None) as tasks:
         writer = tasks.start(core.route_feed.watch(Writer(context).write))

@@ -19,7 +19,6 @@ data:
 
     import banks
 
-    banks.receiver.declare_topic("payouts", order="key")
     # More would saturate the guest.
     banks.PAUSE_S = 1
     banks.main()
@@ -37,6 +36,7 @@ spec:
     - name: banks
       image: IMAGE
       command: [python3, /app/main.py]
+      env: [{name: TALLYMQ_CREDENTIAL_FILE, value: /app/credential}]
       volumeMounts: [{name: app, mountPath: /app}]
   volumes:
     - name: app
@@ -44,4 +44,5 @@ spec:
         sources:
           - configMap: {name: banks}
           - configMap: {name: clients}
+          - secret: {name: banks}
           - secret: {name: tallymq-tls, items: [{key: ca.pem, path: ca.pem}]}

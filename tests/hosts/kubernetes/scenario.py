@@ -15,6 +15,7 @@ from tests.hosts.kubernetes.cluster import HERE, a_cluster, apply, get, run, sho
 IMAGE = f"example.com/tallymq:{yaml.safe_load((CHART / 'Chart.yaml').read_text())['appVersion']}"
 NODES = ("tallymq-0", "tallymq-1", "tallymq-2")
 TRANSFERS_PER_STEP = 5
+ADMIN_KEY = Path("admin.key")
 
 
 def follow(heading):
@@ -65,6 +66,25 @@ def install():
     follow("Installing")
 
 
+def as_administrator(*words):
+    """Run a command in a node's pod."""
+    script = 'TALLYMQ_CREDENTIAL="$0" exec tallymq "$@"'
+    return run("kubectl", "exec", NODES[0], "--", "sh", "-c", script, ADMIN_KEY.read_text(), *words)
+
+
+def enforce_grants():
+    """Give the banks and the upgrade hook their keys. Other pods get only the status without one."""
+    recover = ("tallymq", "auth", "recover", "--data", "tallymq-data", "-o", "json")
+    ADMIN_KEY.write_text(json.loads(run("kubectl", "exec", NODES[0], "--", *recover))["access_key"])
+    as_administrator("auth", "enable")
+    as_administrator("topic", "create", "payouts", "--order", "key")
+    for user, roles in (("banks", ("producer", "consumer")), ("tallymq-check", ("viewer",))):
+        key = json.loads(as_administrator("user", "create", user, "-o", "json"))["access_key"]
+        for role in roles:
+            as_administrator("acl", "grant", user, "--role", role, "--all")
+        run("kubectl", "create", "secret", "generic", user, f"--from-literal=credential={key}")
+
+
 def start_banks():
     run("kubectl", "create", "configmap", "banks", "--from-file", ROOT / "tests/deployment/banks.py")
     apply((HERE / "banks.yaml").read_text().replace("IMAGE", IMAGE))
@@ -98,7 +118,7 @@ def upgrade():
 
 
 def compare_the_books():
-    show("kubectl", "exec", NODES[0], "--", "tallymq", "cluster", "health")
+    print(as_administrator("cluster", "health"), flush=True)
     run("kubectl", "exec", "banks", "--", "sh", "-c", "kill 1")
     wait_until("the banks to stop", lambda: banks_phase() != "Running")
     log = run("kubectl", "logs", "banks")
@@ -113,6 +133,7 @@ def main(programs, disk):
     os.environ["PATH"] = os.pathsep.join([programs, str(Path(sys.executable).parent), os.environ["PATH"]])
     with a_cluster(Path(disk), Path.cwd(), IMAGE):
         install()
+        enforce_grants()
         start_banks()
         delete_a_pod()
         restart_the_stateful_set()

@@ -98,7 +98,7 @@ async def test_anonymous_clients_of_a_public_gateway_cannot_change_nodes(
     # The gateway takes its loopback address for a public one, so that the test listens on no other.
     monkeypatch.setattr("tallymq.service.gateway.admission.is_public", lambda _settings: is_public)
     async with (
-        running(tmp_path, instant=True, **as_peer(authority.issue("node-1"))) as node,
+        running(tmp_path, instant=True, insecure="true", **as_peer(authority.issue("node-1"))) as node,
         linked(node.node.address) as through,
     ):
         with pytest.raises(Refused, match=error):

@@ -159,12 +159,21 @@ livenessProbe:
     "listen" "listen_peers" "listen_http" "listen_mqtt" "advertise" "http_hosts" "insecure" "gateway" "upstream"
     "listen_rocketmq_remoting" "advertise_rocketmq_remoting"
     "server_certificate" "server_key" "peer_certificate" "peer_key" "peer_ca" "peer_ca_key" -}}
+{{- $given := list -}}
+{{- range .values.extraEnv }}
+{{- $given = append $given (.name | trimPrefix "TALLYMQ_" | lower) }}
+{{- end }}
 {{- range $written, $value := .values.settings }}
 {{- $key := $written | lower | replace "-" "_" }}
+{{- $given = append $given $key }}
 {{- if has $key $reserved }}
 {{- fail (printf "%ss.settings.%s is set by the chart: see bootstrap, tls, hosts, mqtt and remoting" $.component $key) }}
 {{- end }}
 - name: {{ print "TALLYMQ_" (upper $key) | quote }}
   value: {{ ternary (toJson $value) (join "," $value) (kindIs "float64" $value) | quote }}
+{{- end }}
+{{- /* Not a default in values.yaml, which `helm upgrade --reuse-values` would leave out. */}}
+{{- if and (eq .component "node") (not (has "hold_upgrades" $given)) }}
+- {name: TALLYMQ_HOLD_UPGRADES, value: "true"}
 {{- end }}
 {{- end }}

@@ -36,7 +36,6 @@ from tallymq.service.core.errors import Error, Refused, clipped
 from tallymq.service.core.host import HEALTHY, Shard
 from tallymq.service.core.queries.replica_queries import count_dead_letters
 from tallymq.service.version import VERSION
-from tallymq.txn.model.access import AuthMode
 from tallymq.txn.model.answers import NodeInfo
 from tallymq.txn.queries import lookup
 from tallymq.txn.queries.epoch import inherited_total
@@ -300,7 +299,7 @@ class NodeAdmin:
         if found is None:
             raise Refused(Error.UNKNOWN_NODE, name)
         report = self._node_report() if name == self._cluster.node else None
-        if report is not None and not self._authorizer.shows(principal, "cluster"):
+        if report is not None and not self._authorizer.shows(principal.for_status(), "cluster"):
             times = report.time_ms, report.uptime_ms
             report = NodeReport(report.version, *times, 0, 0, 0, "", {}, [], 0, 0, False, report.removed, False, [], [])
         elif report is not None:
@@ -365,6 +364,7 @@ class NodeAdmin:
     def _node_report(self) -> NodeReport:
         host = self._cluster.host
         admits_anyone = self._admits_anyone or any(each.admits_anyone for each in self._sources.gateways())
+        stranger = Principal(is_public=True)
         return NodeReport(
             version=VERSION,
             time_ms=self._cluster.wall_ms(),
@@ -388,7 +388,7 @@ class NodeAdmin:
             overload_stage=self._sources.overload_stage(),
             memory_alarm=self._sources.memory_alarm(),
             cpu_ms=time.process_time_ns() // 1_000_000,
-            is_open=admits_anyone and self._authorizer.policy.mode is not AuthMode.ENFORCING,
+            is_open=admits_anyone and self._authorizer.allows(stranger, Action.BROWSE, Resource("topic")),
             warnings=replace(self._sources.warnings(), expiring_credentials=self._sources.expiring_credentials()),
             disk=host.disk_status,
             upgrade=upgrade_status(self._cluster),

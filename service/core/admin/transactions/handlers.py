@@ -187,7 +187,11 @@ class TransactionAdmin:
             transaction.half = replace(transaction.half, queue=delivery.queue)
         if delivery is not None:
             shows = partial(self._authorizer.shows, principal, "consumer_group")
-            delivery = replace(delivery, groups=tuple([each for each in delivery.groups if shows(each.group)]))
+            groups = [each for each in delivery.groups if shows(each.group)]
+            if not self._authorizer.allows(principal, Action.BROWSE, Resource("topic", half.topic)):
+                # A handler's exception may quote the body.
+                groups = [replace(each, reason="") for each in groups]
+            delivery = replace(delivery, groups=tuple(groups))
         return transaction, [*timeline(transaction, delivery)]
 
     async def check_transaction(self, principal: Principal, transaction_id: bytes) -> int:

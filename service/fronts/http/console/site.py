@@ -131,6 +131,9 @@ class Site:
 
 async def _identify(core: Core, exchange: _Exchange, headers: Sequence[str]) -> Visit:
     principal = await core.authenticator.authenticate(exchange.request[CALLER], headers)
+    if principal.is_public and not principal.name:
+        # Such a caller may get the status below, and yet nothing that a page shows.
+        await core.broker.route(principal)
     return Visit(core, await core.forwarding.call(AccessAdmin.get_auth_status, principal), exchange.arguments)
 
 

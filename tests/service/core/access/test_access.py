@@ -438,7 +438,7 @@ async def test_a_node_cannot_join_a_cluster_whose_version_it_does_not_support(le
         await join(leader, machine_version=11)
 
 
-async def test_a_node_reports_that_it_is_open_until_grants_are_enforced(open_node):
+async def test_a_node_reports_that_it_is_open_in_audit_only_mode(open_node):
     nodes, found = open_node.admin.nodes, []
     for mode in (None, AuthMode.OFF, AuthMode.AUDIT_ONLY, AuthMode.ENFORCING):
         if mode is not None:
@@ -446,4 +446,4 @@ async def test_a_node_reports_that_it_is_open_until_grants_are_enforced(open_nod
         found.append((await nodes.get_node(ROOT))[1].is_open)
         # As if it listened beyond loopback.
         open_node.parts.admin.nodes._admits_anyone = True
-    assert found == [False, True, True, False]
+    assert found == [False, False, True, False]
