@@ -46,7 +46,7 @@ class _Sorted(NamedTuple):
 
 
 class Participant:
-    """The `Interceptor` of an application's consumer. It acts only on commands that name the consumer's group."""
+    """The `Interceptor` of an application's consumer. It answers the commands that name the consumer's group."""
 
     def __init__(self, client: Client, spec: ConsumerSpec) -> None:
         self._client = client
@@ -62,10 +62,27 @@ class Participant:
         return make()
 
     def concerns(self, message: Message) -> bool:
-        """Return whether this consumer must answer the message."""
-        return (
-            message.headers.get(GROUP_HEADER, b"") == self._group and message.headers.get(TOPIC_HEADER) == self._topic
-        )
+        """Return whether the message is a command that this consumer must answer or refuse.
+
+        A handler without an inbox may observe the commands of another group.
+        """
+        if message.headers.get(TOPIC_HEADER) != self._topic:
+            return False
+        return self._is_addressed(message) or self._spec.source is not None
+
+    def _is_addressed(self, message: Message) -> bool:
+        return message.headers.get(GROUP_HEADER, b"") == self._group
+
+    def _require_addressed(self, message: Message) -> None:
+        """Refuse another group's command. It would be applied without a barrier or a reply, and again after a retry."""
+        if self.concerns(message) and not self._is_addressed(message):
+            named = message.headers.get(GROUP_HEADER, b"").decode(errors="replace")[:REASON_LENGTH_MAX]
+            raise ConfigurationError(
+                f"This command of a saga is for the participant {named!r}, but has reached group {self._spec.group!r}. "
+                "The handler was not called.",
+                hint="Give the step and its handler the same group=. A handler that only observes the step's topic "
+                "needs inbox=False, or a filter that leaves commands out.",
+            )
 
     def read_ahead(self, messages: Sequence[Message]) -> Generator[Statement, Rows, bool]:
         """Read the barriers' watermark, as often as the horizons. A pruner waits for both before it deletes."""
@@ -85,6 +102,8 @@ class Participant:
         self, messages: Sequence[Message], database: Sequence[object], handle: Callable[[Sequence[Message]], object]
     ) -> Flow[None]:
         """Call the handler with the messages that pass their barriers, and reply to every command."""
+        for message in messages:
+            self._require_addressed(message)
         if not database:
             raise ConfigurationError(
                 f"Group {self._spec.group} answers a saga on {self._spec.topic}, but its handler has no db.",
@@ -155,15 +174,22 @@ class Participant:
 
     def records_failure(self, message: Message) -> bool:
         """Only an action can be declined. A compensation or a confirmation must stay able to run."""
-        command = _valid_command(message)
+        command = self._own_command(message)
         return command is not None and command.phase is Phase.ACTION
 
     def report(self, message: Message, reason: str) -> Outgoing | None:
         """Tell the starter that the command was given up."""
-        if (command := _valid_command(message)) is None:
+        if (command := self._own_command(message)) is None:
             return None
         reply = Reply(command.step, command.phase, Outcome.FAILED, reason[:REASON_LENGTH_MAX])
         return reply.to(command.reply_to, trace_of(message.headers))
+
+    def _own_command(self, message: Message) -> Command | None:
+        """Return a valid command for this group. Another group's failure must not decide the step."""
+        try:
+            return command_of(message) if self._is_addressed(message) else None
+        except Reject:
+            return None
 
 
 def _enter(db: object, message: Message, command: Command) -> Flow[barrier.Entered]:
@@ -173,10 +199,3 @@ def _enter(db: object, message: Message, command: Command) -> Flow[barrier.Enter
         return (yield from lock_rows(db, lambda dialect: barrier.enter(dialect, command), is_wary=is_wary))
     reason = message.reason[:REASON_LENGTH_MAX]
     return (yield from lock_rows(db, lambda dialect: barrier.decline(dialect, command, reason)))
-
-
-def _valid_command(message: Message) -> Command | None:
-    try:
-        return command_of(message)
-    except Reject:
-        return None

@@ -7,7 +7,7 @@ import pytest
 from tallymq import Decline, Postpone, Reject, Retry, RetryLater, SagaExists, Step
 from tallymq.sagas import command_of
 from tests.support.sdk.banks import ask
-from tests.support.sdk.sagas import HOUR_S, REPLIES, step
+from tests.support.sdk.sagas import HOUR_S, ONCE, REPLIES, step
 from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = pytest.mark.sample(1, rest="long")
@@ -199,15 +199,25 @@ def test_only_the_named_group_answers(world):
     world.declare(step("a"))
     audit = world.client("audit")
 
-    @audit.consumer("a", group="audit")
-    def record(message, db):
-        world.act(db, "audit")
-        audit.publish(db, "copies", message.body, headers=message.headers)
+    @audit.consumer("a", group="audit", inbox=False)
+    def observe(message):
+        audit.publish("copies", message.body, headers=message.headers)
+
+    @audit.consumer("a", group="misspelt", retry=ONCE)
+    def apply(_message, db):
+        world.act(db, "misspelt")
+
+    @audit.consumer("a", group="filtered", where='"tallymq-saga-step" IS NULL')
+    def apply_others(_message, db):
+        world.act(db, "filtered")
 
     audit.start()
     world.start()
     world.serve("copies")
-    assert (world.effects, world.progress.state) == (["audit", "copies"], "running")
+    assert (world.effects, world.progress.state) == (["copies"], "running")
+    (letter,) = world.place.dead_letters("a", "misspelt")
+    assert "participant 'stock', but has reached group 'misspelt'" in letter.reason
+    assert world.place.dead_letters("a", "filtered") == []
     assert ask(world.stock_path, "SELECT * FROM tallymq_barrier") == []
     world.serve("a")
     assert world.ends == ["done"]
