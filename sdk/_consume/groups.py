@@ -20,7 +20,7 @@ log = logging.getLogger("tallymq")
 
 GRANT_S_MAX = 1.0
 JOIN_S_MAX = 10.0
-"""How long start() waits for the leader of a shard. The consumer then serves the other shards without it."""
+"""How long start() waits for the leader of a shard, to fix where a new group starts. It then fails."""
 
 
 async def join_group(
@@ -112,8 +112,8 @@ async def _fix_position(spec: ConsumerSpec, calls: LeaseCalls, shard: int, timeo
         is_old_node = is_unimplemented(error.__cause__)
         if spec.start_at_ms and is_old_node:
             raise refusal_error(Error.UPGRADE_UNFINISHED, "A node does not support a time in start_at=.") from error
-        # The subscription can fall back to the end of a queue, but not to a time.
-        if spec.start_at_ms or not (error.retryable or is_old_node):
+        # A position that is fixed later would skip what is published meanwhile. Only an old node leaves no choice.
+        if not is_old_node:
             raise
         log.warning(
             'If group %s is new, start_at="latest" may miss messages of %s until shard %d serves this consumer: %s',

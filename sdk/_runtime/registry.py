@@ -146,22 +146,25 @@ class Registry(ABC):
     def _loop_subscription(self, topic: str, group: str, options: SubscribeOptions) -> ConsumerSpec:
         """Validate the arguments of `receive()`. The function that has called `receive()` counts as the handler."""
         spec = self._subscription(topic, group, options)
-        self._require_own_group(spec)
+        # A script that has only imported the handlers may read their group, if it names that group.
+        if spec.has_default_group or any(each.has_default_group for each in self._sharing(spec)):
+            self._require_own_group(spec)
         return replace(spec, identify=identity_of_loop(sys._getframe(2)))
 
-    def _require_own_group(self, spec: ConsumerSpec) -> None:
-        """Refuse a second handler of a topic in the same group, unless the program has named that group for both.
+    def _sharing(self, spec: ConsumerSpec) -> list[ConsumerSpec]:
+        """Return the other handlers of a consumer's topic and group."""
+        same = (each for each in self.consumers if (each.group, each.topic) == (spec.group, spec.topic))
+        return [] if spec.broadcast else [each for each in same if each.handler != spec.handler]
 
-        The two handlers would each get only some of the topic's messages.
-        """
-        for other in self.consumers:
-            is_shared = (other.group, other.topic) == (spec.group, spec.topic) and other.handler != spec.handler
-            if is_shared and (spec.has_default_group or other.has_default_group):
-                raise ConfigurationError(
-                    f"{name_of(other.handler)} already consumes {spec.topic!r} in group {spec.group!r}. With a second "
-                    "consumer, each would get only some of the messages.",
-                    hint=f'Give the new consumer a group of its own, such as group="{spec.group}-audit".',
-                )
+    def _require_own_group(self, spec: ConsumerSpec) -> None:
+        """Refuse a second handler of a topic in the same group. Each would get only some of the messages."""
+        if others := self._sharing(spec):
+            raise ConfigurationError(
+                f"{name_of(others[0].handler)} already consumes {spec.topic!r} in group {spec.group!r}. With a second "
+                "consumer, each would get only some of the messages.",
+                hint=f'Give the new consumer a group of its own, such as group="{spec.group}-audit". For more '
+                "parallel calls of one handler, raise concurrency=.",
+            )
 
     def _for_prepare(self, message: Outgoing) -> Outgoing:
         """Stamp the message of a `prepare()` with NO_DATABASE, if this client has an `@check` for its topic.
@@ -513,10 +516,6 @@ class Registry(ABC):
         if spec.broadcast and spec.source is not None:
             raise ConfigurationError("A broadcast handler has no inbox.", hint="Leave out its db parameter.")
         self._require_own_group(spec)
-        for other in self.consumers:
-            is_shared = not spec.broadcast and (other.group, other.topic) == (spec.group, spec.topic)
-            if is_shared and (conflicts := _conflicts(other, spec)):
-                log.warning("Group %s has two consumers of %s: %s", spec.group, spec.topic, "; ".join(conflicts))
         self._groups.setdefault(spec.topic, set()).add(spec.group)
         self.consumers.append(replace(spec, async_client=self._takes_async))
 
@@ -565,23 +564,6 @@ def _check_time_limits(handler_timeout_s: float | None, abandon_after_s: float |
                 raise ConfigurationError(f"{name} is above 0, or None for no limit, not {limit_s}.")
     if abandon_after_s is not None and handler_timeout_s is None:
         raise ConfigurationError("abandon_after_s needs handler_timeout_s.")
-
-
-def _conflicts(first: ConsumerSpec, second: ConsumerSpec) -> list[str]:
-    """Return how two consumers of one group and topic contradict each other."""
-    found = []
-    if first.handler != second.handler:
-        found.append(
-            f"each message goes to either {name_of(first.handler)} or {name_of(second.handler)}, not to both "
-            "(give each its own group for that)"
-        )
-    if first.retry and second.retry and first.retry != second.retry:
-        found.append("they differ in retry=, and the later one applies to both")
-    if first.from_start != second.from_start:
-        found.append("they differ in start_at=, and the first to start decides for a new group")
-    if first.ordered != second.ordered:
-        found.append("they differ in ordered=")
-    return found
 
 
 def _by_status(check_by: str, checker: object) -> bool:

@@ -4,8 +4,9 @@ import pytest
 
 from tallymq import ConfigurationError, Retry, Tally
 from tallymq._consume.leases import LeaseCalls
-from tallymq.exceptions import Refused
+from tallymq.exceptions import Refused, Unavailable
 from tallymq.proto import admin_pb2, admin_pb2_grpc
+from tests.support.faulty_broker import FaultyBroker
 from tests.support.waiting import wait_for
 
 pytestmark = pytest.mark.sample(1, rest="long")
@@ -57,25 +58,33 @@ def test_latest_delivers_everything_published_after_start_and_nothing_before(bac
         assert received == set("abcd")
 
 
-@pytest.mark.parametrize(
-    ("second", "warning"),
-    [
-        ({"handler": lambda message: None}, "either fail or <lambda>"),
-        ({"retry": Retry(2)}, "retry="),
-        ({"start_at": "latest"}, "start_at="),
-        ({"ordered": "key"}, "ordered="),
-    ],
-)
-def test_consumers_that_contradict_each_other_are_warned_about(caplog, second, warning):
+def test_a_second_handler_in_a_named_group_is_refused():
     tally = Tally()
-    options = {"group": "g", "retry": Retry(1)}
-    tally.consumer("t", **options)(fail)
-    tally.consumer("t", **options | {"group": "other"})(lambda message: None)
-    assert not caplog.text
-    second = options | second
-    handler = second.pop("handler", fail)
-    tally.consumer("t", **second)(handler)
-    assert warning in caplog.text
+    tally.consumer("t", group="g")(fail)
+    with pytest.raises(ConfigurationError, match="group of its own"):
+        tally.consumer("t", group="g")(lambda message: None)
+    tally.consumer("t", group="other")(lambda message: None)
+    tally.consumer("u", group="g")(lambda message: None)
+    for _again in range(2):
+        tally.consumer("t", broadcast=True)(lambda message: None)
+    assert len(tally.consumers) == 5
+
+
+def test_a_start_at_latest_fails_if_its_position_cannot_be_fixed():
+    async def without_leader(method):
+        if method == "JoinGroup":
+            raise Unavailable("Shard 0 has no leader.")
+
+    with FaultyBroker() as broker, Tally(broker.url) as tally:
+        received = []
+        tally.consumer("t", group="g", start_at="latest")(lambda message: received.append(message.json()))
+        broker.on_call = without_leader
+        with pytest.raises(Unavailable):
+            tally.start(timeout_s=0.2)
+        broker.on_call = None
+        tally.start()
+        tally.publish("t", 1)
+        wait_for("the message", lambda: received == [1])
 
 
 def test_key_order_is_refused_on_a_topic_without_it(backend, unique_name):
