@@ -12,6 +12,7 @@ from kombu import Connection
 
 from tallymq._kombu import SCHEME
 from tallymq.celery.notices import no_effect
+from tallymq.celery.options import SEND_AT_ONCE
 from tallymq.client import Tally
 from tallymq.exceptions import ConfigurationError
 from tallymq.proto.credentials import ACCESS_KEY, JWT
@@ -45,7 +46,7 @@ class Endpoint:
             addresses = ", ".join(settings.addresses)
             raise ConfigurationError(
                 f"broker_url is {self.url}, but the client of broker_transport_options connects to {addresses}.",
-                hint='Give both the same URL. With Django, the client\'s is settings.TALLYMQ["URL"].',
+                hint='Give both the same URL. With Django, the client\'s is settings.TALLYMQ["URL"]. ' + SEND_AT_ONCE,
             )
         if self.tls is not None and settings.tls is None and settings.transport.has_nodes:
             raise ConfigurationError(

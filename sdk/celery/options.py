@@ -18,6 +18,7 @@ from tallymq.exceptions import ConfigurationError
 from tallymq.types import MessageOptions, Retry
 
 NAME_LENGTH_MAX = 128
+SEND_AT_ONCE = 'To send tasks at once, even in a transaction, set the transport option "transactional" to None.'
 _NAMESPACE = re.compile(r"([A-Za-z0-9._-]{1,63}/)?[A-Za-z0-9_-]{1,48}")
 _ILLEGAL = re.compile(r"[^A-Za-z0-9._-]")
 
@@ -88,7 +89,12 @@ def options_of(given: Mapping[str, Any]) -> Options:
     for name in given.keys() - {*_NAMES, *_OF_KOMBU}:
         no_effect(f"broker_transport_options[{name!r}]", f"the options are {', '.join(_NAMES)}")
     known = {name: given[name] for name in _NAMES if name in given}
-    if not known.keys() & {"transactional", "client"} and "tallymq.django" in sys.modules:
+    if "transactional" not in known and _has_django_app():
+        if known.get("client") is not None:
+            raise ConfigurationError(
+                "broker_transport_options['client'] cannot send tasks with Django's transactions.",
+                hint=f"Leave it out, and configure the client in settings.TALLYMQ. {SEND_AT_ONCE}",
+            )
         known["transactional"] = "django"
     if known.get("transactional") == "django":
         from tallymq.celery.django import DJANGO
@@ -110,6 +116,14 @@ def options_of(given: Mapping[str, Any]) -> Options:
             raise ConfigurationError(f"broker_transport_options[{name!r}] is {expected}, not {known[name]!r}.")
     Retry(options.attempts_max, options.backoff)
     return options
+
+
+def _has_django_app() -> bool:
+    """Return whether this is a Django project that has set up tallymq.django. Its apps need not be loaded yet."""
+    settings = getattr(sys.modules.get("django.conf"), "settings", None)
+    if settings is None or not settings.configured or not getattr(settings, "TALLYMQ", None):
+        return False
+    return not {"tallymq.django", "tallymq.django.apps.TallyConfig"}.isdisjoint(settings.INSTALLED_APPS)
 
 
 def _is_timeout(value: object) -> bool:

@@ -33,7 +33,7 @@ class TallyBackend(BaseTaskBackend):
     It uses the client and the database of settings.TALLYMQ. `Options` describes its OPTIONS.
 
     Example:
-        TASKS = {"default": {"BACKEND": "tallymq.django.tasks.backend.TallyBackend", "OPTIONS": {"ATTEMPTS": 5}}}
+        TASKS = {"default": {"BACKEND": "tallymq.django.tasks.backend.TallyBackend", "OPTIONS": {"ATOMIC": True}}}
     """
 
     supports_async_task = True

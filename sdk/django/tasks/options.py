@@ -21,18 +21,19 @@ class Options:
     """The options, which settings spell in upper case.
 
     Attributes:
+        atomic: Run each task in a transaction that also stores its result. It must be given: with False a task may take
+            effect twice, and with True a task that raises loses what it wrote about its failure.
         concurrency: How many tasks of each queue a worker runs at once.
         attempts: How often a task may raise before it has failed.
         backoff: The delay between attempts: see `Retry`.
-        atomic: Run each task in a transaction that also stores its result.
         lease_s: How long a task stays with a worker that has died.
         results_kept: How long the results of successful tasks are kept. None keeps them forever.
     """
 
+    atomic: bool
     concurrency: int = 8
     attempts: int = 1
     backoff: str = "1s..5m"
-    atomic: bool = False
     lease_s: int = 30
     results_kept: Duration | None = "7d"
 
@@ -53,6 +54,12 @@ class Options:
         for name in given:
             if name not in known:
                 raise ConfigurationError(f"The backend has no option {name!r}.", hint=f"It has {', '.join(known)}.")
+        if "ATOMIC" not in given:
+            raise ConfigurationError(
+                "The backend's OPTIONS must state ATOMIC. Without it, a task takes effect twice if its worker dies.",
+                hint='Write "ATOMIC": True to commit a task\'s changes once, with its result; a task that raises is '
+                'then rolled back. Write "ATOMIC": False if a repeat is harmless.',
+            )
         return cls(**{name.lower(): value for name, value in given.items()})
 
     def retry(self) -> Retry:

@@ -4,9 +4,9 @@ import json
 import os
 
 from shop.settings import *  # noqa: F403
-from shop.settings import CELERY_BROKER_TRANSPORT_OPTIONS, DATABASES, TALLYMQ
+from shop.settings import DATABASES, TALLYMQ
 
 _given = json.loads(os.environ["SHOP_SETTINGS"])
 TALLYMQ.update(_given["tallymq"])
-CELERY_BROKER_TRANSPORT_OPTIONS.update(_given["options"])
+CELERY_BROKER_TRANSPORT_OPTIONS = _given["options"]
 DATABASES.update(_given.get("databases", {}))

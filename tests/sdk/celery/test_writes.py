@@ -11,7 +11,7 @@ from sqlalchemy.exc import DBAPIError
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 from sqlalchemy.orm import sessionmaker
 
-from tallymq import Tally
+from tallymq import ConfigurationError, Tally
 from tallymq._base.records import RECORD_BYTES_MAX
 from tallymq.celery import InboxTask
 from tallymq.databases.schema import statements
@@ -213,6 +213,24 @@ async def test_an_async_session_asks_too(memory_broker, tally, engine):
                 await session.execute(text(sql))
                 shop.app.send_task(sql)
         assert (await asyncio.to_thread(shop.take)).headers["task"] == READS[0]
+    await other.dispose()
+
+
+@pytest.mark.parametrize("engine", ["sqlite"], indirect=True)
+async def test_a_task_among_several_async_sessions_needs_begin(memory_broker, tally, engine):
+    other = create_async_engine(engine.url.set(drivername="sqlite+aiosqlite"))
+    shop = Shop(memory_broker, tally, async_sessionmaker(other))
+    with shop.app, shop.connection:
+        async with shop.sessions() as first, shop.sessions() as second:
+            for each in (first, second):
+                await each.execute(text(READS[0]))
+            with pytest.raises(ConfigurationError, match="Several async sessions"):
+                shop.app.send_task("ambiguous")
+            await first.rollback()
+            async with first.begin():
+                await second.execute(text(READS[0]))
+                shop.app.send_task("begun")
+        assert (await asyncio.to_thread(shop.take)).headers["task"] == "begun"
     await other.dispose()
 
 

@@ -17,6 +17,7 @@ from django.utils import timezone
 from tallymq import ConfigurationError, TallyError
 from tallymq._inbox.causes import Cause
 from tallymq.celery import InboxTask
+from tallymq.celery.options import options_of
 from tallymq.memory import Broker, SimulatedCrash
 from tallymq.types import Repeat
 from tests.support.sdk.adapters import new_sessions_read_only, postgres_bank
@@ -26,13 +27,14 @@ from tests.support.waiting import WAIT_S, wait_for
 
 pytestmark = [pytest.mark.usefixtures("django_project"), pytest.mark.sample(1, rest="long")]
 
+BACKEND = "tallymq.django.tasks.backend.TallyBackend"
 GROUP, TOPIC = "shop.tasks", "shop.tasks.default"
 ALL_DATABASES = pytest.mark.parametrize("alias", ["default", POSTGRES, MARIADB])
 
 
 def backend(**options):
-    told = {"BACKEND": "tallymq.django.tasks.backend.TallyBackend", "QUEUES": ["default", "mail"]}
-    return override_settings(TASKS={"default": {**told, "OPTIONS": {"CONCURRENCY": 1, **options}}})
+    told = {"BACKEND": BACKEND, "QUEUES": ["default", "mail"]}
+    return override_settings(TASKS={"default": {**told, "OPTIONS": {"CONCURRENCY": 1, "ATOMIC": False, **options}}})
 
 
 class Shop(DjangoBank):
@@ -318,6 +320,33 @@ def test_the_system_check_reports_a_bad_option(shop: Shop, options: dict) -> Non
     assert message.startswith("settings.TASKS['default']: ")
 
 
+def test_a_backend_must_state_whether_its_tasks_are_atomic(shop: Shop) -> None:
+    with override_settings(TASKS={"default": {"BACKEND": BACKEND}}):
+        (message,) = {error.msg for error in checks.run_checks(databases=["default"])}
+        assert "must state ATOMIC" in message
+        with pytest.raises(CommandError, match="must state ATOMIC"):
+            call_command("tallymq_worker")
+
+
+@pytest.mark.parametrize(("options", "tasks"), [({}, 1), ({"transactional": None}, 2)])
+def test_celerys_tasks_follow_the_transaction_by_default(shop: Shop, options: dict, tasks: int) -> None:
+    with Celery(
+        broker=f"tally+{shop.place.url}", broker_transport_options=options, set_as_current=False, fixups=[]
+    ) as app:
+        for rolls_back in (True, False):
+            with transaction.atomic():
+                app.send_task("charge")
+                transaction.set_rollback(rolls_back)
+        shop.tally.flush()
+        assert app.control.purge() == tasks
+
+
+def test_celery_refuses_a_client_that_would_ignore_the_projects_transactions(shop: Shop) -> None:
+    with pytest.raises(ConfigurationError, match="cannot send tasks with Django's transactions"):
+        options_of({"client": shop.tally})
+    assert options_of({"client": shop.tally, "transactional": None}).client is shop.tally
+
+
 def test_the_worker_rejects_an_unknown_queue_and_the_migration_is_complete(shop: Shop) -> None:
     with pytest.raises(CommandError, match="has the queue 'male'"):
         call_command("tallymq_worker", queue=["male"])
@@ -339,7 +368,7 @@ def test_a_task_that_was_committed_before_its_topic_existed_runs_when_a_worker_s
 
 
 def test_a_commit_hook_sends_its_task_while_another_database_has_a_block_open(shop: Shop) -> None:
-    options = {"broker_transport_options": {"transactional": "django"}, "set_as_current": False, "fixups": []}
+    options = {"set_as_current": False, "fixups": []}
     with Celery(broker=f"tally+{shop.place.url}", **options) as app, transaction.atomic(using="other"):
         with transaction.atomic():
             transaction.on_commit(shop.jobs.echo.enqueue)
@@ -371,7 +400,7 @@ def test_without_listed_queues_a_worker_finds_those_that_have_tasks(shop: Shop) 
     from tallymq.django.tasks import discovery
     from tallymq.django.tasks.worker import register
 
-    with override_settings(TASKS={"default": {"BACKEND": "tallymq.django.tasks.backend.TallyBackend", "QUEUES": []}}):
+    with override_settings(TASKS={"default": {"BACKEND": BACKEND, "QUEUES": [], "OPTIONS": {"ATOMIC": False}}}):
         results = [shop.jobs.echo.using(queue_name=name).enqueue() for name in ("default", "reports")]
         register()
         for _ in range(2):
