@@ -1,4 +1,4 @@
-"""`{"transactional": "django"}`: tasks go out with the transactions of the database in settings.TALLYMQ."""
+"""In a project that has tallymq.django, tasks go out with the transactions of the database in settings.TALLYMQ."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from tallymq._db.adapter import adapter_of
 from tallymq._db.guard import Policy
+from tallymq.celery.options import SEND_AT_ONCE
 from tallymq.client import Tally
 from tallymq.django import atomic, publish, tally
 from tallymq.django.client import alias
@@ -33,7 +34,7 @@ class Django:
         if not client.settings.group:
             raise ConfigurationError(
                 'Transactional tasks need settings.TALLYMQ["SERVICE"] or ["GROUP"].',
-                hint='Write TALLYMQ = {"URL": CELERY_BROKER_URL, "SERVICE": "shop"}.',
+                hint='Write TALLYMQ = {"URL": CELERY_BROKER_URL, "SERVICE": "shop"}. ' + SEND_AT_ONCE,
             )
         return client
 

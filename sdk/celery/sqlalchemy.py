@@ -400,7 +400,10 @@ class Sessions:
 
 
 def _choose(candidates: tuple[_Transaction, ...], default: _Transaction) -> _Transaction:
-    """Return the latest candidate that has written, or else the default. A streaming connection is not asked."""
+    """Return the latest candidate that has written, or else the default. A streaming connection is not asked.
+
+    Raises ConfigurationError if there is no default, because async sessions cannot be asked.
+    """
     for each in candidates:
         if each is default is candidates[-1]:
             return default
@@ -409,7 +412,10 @@ def _choose(candidates: tuple[_Transaction, ...], default: _Transaction) -> _Tra
         elif each.has_written():
             return each
     if any(each.is_async for each in default.writes):
-        warn_once("Several async sessions are open, and a task joins the latest. Call begin() on the one it is for")
+        raise ConfigurationError(
+            "Several async sessions are open and none is known to have written, so the task was not sent.",
+            hint="Call begin() on the session that the task is for, or close the others.",
+        )
     return default
 
 

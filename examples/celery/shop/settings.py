@@ -3,7 +3,6 @@ import os
 INSTALLED_APPS = ["shop", "tallymq.django"]
 
 CELERY_BROKER_URL = os.environ.get("TALLY", "tally://localhost:7070")
-CELERY_BROKER_TRANSPORT_OPTIONS = {"transactional": "django"}
 TALLYMQ = {"URL": CELERY_BROKER_URL, "SERVICE": "shop"}
 
 SECRET_KEY = "only for this example"
