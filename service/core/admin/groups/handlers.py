@@ -291,6 +291,9 @@ class GroupAdmin:
         until_s = check_deadline_s()
         answers, missing = await self._cluster.query_available(letters_of, shards_of(self._cluster, info))
         letters = sorted((letter for found in answers.values() for letter in found), key=lambda letter: letter.queue)
+        if not self._authorizer.allows(principal, Action.BROWSE, Resource("topic", topic)):
+            # A handler's exception may quote the body.
+            letters = [replace(letter, reason="") for letter in letters]
         return letters[:limit], missing
 
     async def delete_dead_letters(

@@ -31,6 +31,15 @@ async def test_a_transactions_timeline_has_the_reason_only_for_a_reader(open_nod
 
 
 @pytest.mark.usefixtures("transaction_id")
+async def test_a_list_of_dead_letters_has_the_reason_only_for_a_reader(open_node):
+    viewer = await open_node.user("viewer", "describe cluster")
+    reader = await open_node.user("reader", "describe cluster", "consume topic orders")
+    for principal, reason in ((reader, f"invalid literal {CARD}"), (viewer, "")):
+        (letter,), _ = await open_node.admin.groups.list_dead_letters(principal, "billing", "orders")
+        assert letter.reason == reason
+
+
+@pytest.mark.usefixtures("transaction_id")
 async def test_only_a_reader_selects_dead_letters_by_their_reason(open_node):
     grants = ("administer consumer_group billing", "describe topic orders")
     operator = await open_node.user("operator", *grants)
