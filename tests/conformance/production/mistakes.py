@@ -16,7 +16,8 @@ def only_an_immediate_publish_survives_a_rollback(rig: Rig) -> None:
     """A library may refuse the unmarked call, or let it join the transaction."""
     rig.broker.allow_attempts(1)
     rig.start()
-    for transaction in (rig.program.begin("sender"), rig.deliver("handler")):
+    senders = [] if "own_transactions" in rig.program.lacks else ["sender"]
+    for transaction in (*map(rig.program.begin, senders), rig.deliver("handler")):
         expect("the error of an INSERT", transaction.write(), None)
         expect("the error of a marked call", publish_plainly(rig, transaction, transaction.label, immediate=True), None)
         if refusal := publish_plainly(rig, transaction, "unmarked"):
@@ -24,7 +25,7 @@ def only_an_immediate_publish_survives_a_rollback(rig: Rig) -> None:
         transaction.send("throw")
     rig.drain()
     expect_committed(rig.program.call("send", topic=rig.broker.outgoing, key="outside", label="outside"))
-    expect("the messages", sorted(rig.published()), ["handler", "outside", "sender"])
+    expect("the messages", sorted(rig.published()), ["handler", "outside", *senders])
     rig.expect_handled(dead=("handler",))
 
 
