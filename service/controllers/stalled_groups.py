@@ -15,7 +15,7 @@ from tallymq.service.core.admin.cluster.nodes import StalledGroup
 from tallymq.service.core.admin.groups.group_lags import GroupLags
 from tallymq.service.core.alarm import Alarm
 from tallymq.service.core.cluster import Cluster
-from tallymq.service.core.consume.presence import KEEP_ALIVE_S, REMEMBERED_S, Usage
+from tallymq.service.core.consume.presence import KEEP_ALIVE_S, Usage
 from tallymq.service.core.errors import Error, Refused
 from tallymq.service.core.forwarding.router import Router
 from tallymq.service.core.host import Shard
@@ -116,11 +116,11 @@ class StalledGroups:
             return {}
         answers = [each for each in replies if isinstance(each, Usage)]
         now_ms, found = self._cluster.clock_ms, {}
-        uptime_ms = max((each.uptime_ms for each in answers), default=0)
         for name in names:
             seen = [each.idle_ms[name] for each in answers if name in each.idle_ms]
             if not seen:
-                found[name] = self._idle_ms.get(name, now_ms - min(uptime_ms, int(REMEMBERED_S * 1_000)))
+                # The group may be new, so its time begins with the first scan that found it lagging.
+                found[name] = self._idle_ms.get(name, self._lags.scanned_ms)
             elif min(seen) > ABSENT_MS_MIN:
                 found[name] = now_ms - min(seen)
         # A group that still had a consumer after the scan may have caught up.

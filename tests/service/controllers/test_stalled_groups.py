@@ -99,6 +99,15 @@ async def test_a_group_that_was_created_for_a_topic_is_idle_and_others_are_unpro
     assert not (await report(instant)).unprotected_groups
 
 
+async def test_a_new_group_is_not_idle_since_the_nodes_start(instant):
+    instant.node.parts.data.consumers.presence._started_s -= 3_600
+    Clock(instant)
+    await instant.create_topic(queue_count=1)
+    await instant.messaging.Publish(messaging.PublishRequest(batches=[batch("transfers", bodies("a"), 0, 1)]))
+    await instant.admin.UpdateGroup(admin.UpdateGroupRequest(name="new", topic="transfers", create=True))
+    assert [(each.group, each.duration_ms) for each in (await report(instant)).idle_consumers] == [("new", 0)]
+
+
 async def test_a_group_is_not_unprotected_on_a_topic_that_it_has_left(instant):
     for topic in ("transfers", "clicks"):
         await instant.create_topic(topic, queue_count=1)
